@@ -53,6 +53,11 @@ impl NodeStatus {
         serde_json::from_str(&answer).ok()
     }
 
+    /// Like [`Self::fetch`], but the status may lack the replicas of other groups.
+    pub(crate) async fn fetch_group(client: &Client, node: NodeId, group: GroupId, timeout: Duration) -> Option<Self> {
+        serde_json::from_str(&client.group_status(node, group, timeout).await.ok()?).ok()
+    }
+
     /// Returns the status of a node that has sent none, so that silence does not count as health.
     pub(crate) fn unanswered() -> Self {
         Self { unready: Some("it did not report its status".to_owned()), ..Self::default() }

@@ -23,8 +23,10 @@ use tokio::time::Instant;
 /// Policy decisions are cached for this multiple of `admin.keep_ms`.
 const POLICY_TTL_FACTOR: u32 = 4;
 
-/// With more than [`POLL_CONCURRENCY`] nodes, node statuses are cached for this multiple of `admin.keep_ms`.
+/// With more than [`POLL_CONCURRENCY`] nodes or [`MANY_GROUPS`] groups, node statuses are cached for this multiple of
+/// `admin.keep_ms`.
 const STATUS_TTL_FACTOR: u32 = 10;
+const MANY_GROUPS: usize = 256;
 
 /// The maximum number of concurrent key scans.
 const MAX_SCANS: usize = 8;
@@ -195,7 +197,7 @@ impl Admin {
         let (mut last, nodes) = (self.statuses.lock().await, Vec::from_iter(view.reachable()));
         let is_recent =
             last.nodes == nodes && last.at.is_some_and(|at| at.elapsed() <= self.cache_ttl * STATUS_TTL_FACTOR);
-        if nodes.len() <= POLL_CONCURRENCY || !is_recent {
+        if nodes.len() <= POLL_CONCURRENCY && view.ring().groups.len() <= MANY_GROUPS || !is_recent {
             *last = Statuses::poll(&self.client, nodes, self.poll_timeout).await;
         }
         let own = self.guard.problems().into_iter().filter_map(|problem| to_cluster_problem(problem, None));

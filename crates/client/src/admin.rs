@@ -142,6 +142,13 @@ impl Client {
         self.send_to_node(node, AdminRequest::Status, timeout).await
     }
 
+    /// Like [`Client::node_status`], but the node may omit the replicas of other groups than `group`. This method is
+    /// not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn group_status(&self, node: NodeId, group: GroupId, timeout: Duration) -> Result<String, AdminError> {
+        self.send_to_node(node, AdminRequest::GroupStatus { group }, Some(timeout)).await
+    }
+
     /// Starts or cancels draining a node. Returns the node's JSON reply without waiting for the drain to finish.
     pub async fn drain(&self, node: NodeId, on: bool, timeout: Option<Duration>) -> Result<String, AdminError> {
         self.send_to_node(node, AdminRequest::Drain { on }, timeout).await
@@ -213,7 +220,11 @@ impl Client {
             let unreached = |text: String| AdminError::Refused { reason: Reason::Unreachable(text) };
             let connection = self.shared.nodes.connect(node).await.map_err(|error| unreached(error.to_string()))?;
             sent.store(true, Ordering::Relaxed);
-            let body = ClientBody::Administer { request };
+            let has_fallback = matches!(request, AdminRequest::GroupStatus { .. });
+            let mut body = ClientBody::Administer { request };
+            if has_fallback && !connection.supports(&body) {
+                body = ClientBody::Administer { request: AdminRequest::Status };
+            }
             match connection.request(body, u32::MAX, NO_FORWARDING).await {
                 Ok(ReplyBody::Administered { json }) => Ok(json),
                 Ok(ReplyBody::Refused { refusal: Refusal::Unknown, .. }) => {

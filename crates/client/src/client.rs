@@ -293,7 +293,7 @@ impl Client {
     ) -> Result<WriteReply, WriteError> {
         let shared = &self.shared;
         let waiting = || self.waiting(Some(key), Demand::of_operation(&operation), deadline);
-        let lane = shared.lanes.open(waiting).await.ok_or_else(|| self.shed_write())?;
+        let lane = shared.lanes.open(self.owner(key), waiting).await.ok_or_else(|| self.shed_write())?;
         let work = WriteWork::new(operation, idempotency, lane, window);
         let result = RetryLoop::new(shared, RoutingKey::Key(key), ReplicaChoice::Leader, deadline, work)
             .sent_by(self)
@@ -388,7 +388,8 @@ impl Client {
 
     /// Returns the group that probably owns `key`.
     pub(crate) fn owner(&self, key: &Key) -> Option<GroupId> {
-        self.shared.cache.view().owner(&key.position()).map(|route| route.group)
+        let view = self.shared.cache.view();
+        view.whole().or_else(|| view.owner(&key.position())).map(|route| route.group)
     }
 
     /// Describes a request that has to wait in the client. A user has one flow for each group, so that a slow group

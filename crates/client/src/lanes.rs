@@ -1,15 +1,37 @@
 //! Lanes: the client's deduplication slots. A lane carries one write at a time and makes its retries idempotent.
 //!
-//! Free lanes are reused in LIFO order, so a lightly loaded client uses few lanes and groups store few records.
+//! A group stores a record for every lane that has written to it. Each group therefore has its own lanes, which are
+//! reused in LIFO order. It then stores only as many records as the client has had concurrent writes to that group.
 
 use crate::fair_semaphore::{FairSemaphore, Permit};
 use parking_lot::Mutex;
 use scatter_protocol::admission::Waiting;
 use scatter_protocol::command::LaneUse;
-use scatter_protocol::types::{ClientId, Version};
+use scatter_protocol::types::{ClientId, GroupId, Version};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The maximum number of free lists. Groups share them by their IDs.
+const FREE_LISTS: u64 = 1024;
+
+/// The lanes that no write holds. A list has at most as many lanes as there can be writes in flight.
+#[derive(Clone, Default, Debug)]
+struct FreeLanes {
+    lists: BTreeMap<u64, Vec<Lane>>,
+    /// The number of lanes that have been created.
+    created: u32,
+}
+
+impl FreeLanes {
+    fn take(&mut self, list: u64) -> Lane {
+        self.lists.get_mut(&list).and_then(Vec::pop).unwrap_or_else(|| {
+            self.created += 1;
+            Lane { number: self.created - 1, sequence: 0 }
+        })
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Lane {
@@ -23,7 +45,7 @@ struct Lane {
 pub(crate) struct Lanes {
     session: ClientId,
     count: u32,
-    free: Mutex<Vec<Lane>>,
+    free: Mutex<FreeLanes>,
     permits: Arc<FairSemaphore>,
     /// The highest group revision in any reply or heartbeat. Each new write carries it, so that a group can tell
     /// whether it might already have evicted the write's deduplication record.
@@ -32,11 +54,10 @@ pub(crate) struct Lanes {
 
 impl Lanes {
     pub(crate) fn new(session: ClientId, count: u32, max_waiters: usize) -> Self {
-        let free = (0..count).rev().map(|number| Lane { number, sequence: 0 }).collect();
         Self {
             session,
             count,
-            free: Mutex::new(free),
+            free: Mutex::default(),
             permits: FairSemaphore::new(count as usize, max_waiters),
             stamp: Arc::default(),
         }
@@ -51,12 +72,18 @@ impl Lanes {
     }
 
     /// Acquires a lane with a new sequence number. Returns `None` if all lanes are in use and the request is shed.
-    pub(crate) async fn open(self: &Arc<Self>, request: impl FnOnce() -> Waiting) -> Option<OpenLane> {
+    /// `group` is the group that will probably record the write. Any other group can record it just as safely.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        group: Option<GroupId>,
+        request: impl FnOnce() -> Waiting,
+    ) -> Option<OpenLane> {
         let permit = self.permits.acquire(1, request).await?;
-        let mut lane = self.free.lock().pop().expect("each permit has a free lane");
+        let list = group.unwrap_or_default().0 % FREE_LISTS;
+        let mut lane = self.free.lock().take(list);
         lane.sequence = next_sequence(lane.sequence);
         let stamp = Version(self.stamp.load(Ordering::Relaxed));
-        Some(OpenLane { lanes: Arc::clone(self), lane, stamp, _permit: permit })
+        Some(OpenLane { lanes: Arc::clone(self), lane, list, stamp, _permit: permit })
     }
 
     /// Returns true if at least half of the lanes are in use.
@@ -84,6 +111,7 @@ fn next_sequence(last: u64) -> u64 {
 pub(crate) struct OpenLane {
     lanes: Arc<Lanes>,
     lane: Lane,
+    list: u64,
     stamp: Version,
     _permit: Permit,
 }
@@ -116,8 +144,8 @@ impl OpenLane {
 impl Drop for OpenLane {
     fn drop(&mut self) {
         // Return the lane to the free list before this guard's semaphore permit is dropped. The write that acquires the
-        // permit next is then sure to find a free lane.
-        self.lanes.free.lock().push(self.lane);
+        // permit next can then reuse the lane.
+        self.lanes.free.lock().lists.entry(self.list).or_default().push(self.lane);
     }
 }
 
@@ -130,13 +158,13 @@ mod tests {
     #[tokio::test]
     async fn lane_is_exclusive_and_sequence_increases() {
         let lanes = Arc::new(Lanes::new(ClientId(1), 2, 1000));
-        let (first, second) = (lanes.open(patient).await.unwrap(), lanes.open(patient).await.unwrap());
+        let (first, second) = (lanes.open(None, patient).await.unwrap(), lanes.open(None, patient).await.unwrap());
         assert_ne!(first.lane_use().lane, second.lane_use().lane);
         assert_eq!(lanes.in_use(), 2);
         let lane = first.lane_use();
         let waiting = tokio::spawn({
             let lanes = Arc::clone(&lanes);
-            async move { lanes.open(patient).await.unwrap().lane_use() }
+            async move { lanes.open(None, patient).await.unwrap().lane_use() }
         });
         drop(first);
         let reused = waiting.await.expect("the waiter ends");
@@ -147,12 +175,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn groups_see_few_lanes_of_a_saturated_client() {
+        let lanes = Arc::new(Lanes::new(ClientId(1), 1024, 0));
+        let (mut in_flight, mut records) = (std::collections::VecDeque::new(), HashSet::new());
+        for group in (0..251).map(GroupId).cycle().take(50_000) {
+            in_flight.truncate(1023);
+            in_flight.push_front(lanes.open(Some(group), patient).await.unwrap());
+            records.insert((group, in_flight[0].lane_use().lane));
+        }
+        assert_eq!(records.len(), 251 * 5);
+        assert_eq!(HashSet::<u32>::from_iter(in_flight.iter().map(|open| open.lane_use().lane)).len(), 1024);
+    }
+
+    #[tokio::test]
     async fn restored_process_does_not_reuse_sequences() {
         let before = Arc::new(Lanes::new(ClientId(1), 1, 1000));
-        drop(before.open(patient).await.unwrap());
+        drop(before.open(None, patient).await.unwrap());
         let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(ClientId(1), 1, 1000) };
-        let (first, again) =
-            (before.open(patient).await.unwrap().lane_use(), Arc::new(copy).open(patient).await.unwrap().lane_use());
+        let (first, again) = (
+            before.open(None, patient).await.unwrap().lane_use(),
+            Arc::new(copy).open(None, patient).await.unwrap().lane_use(),
+        );
         assert_eq!((first.client_id, first.lane), (again.client_id, again.lane));
         assert_ne!(first.sequence, again.sequence);
     }
@@ -164,7 +207,7 @@ mod tests {
             .map(|_| {
                 let lanes = Arc::clone(&lanes);
                 tokio::spawn(async move {
-                    let open = lanes.open(patient).await.unwrap();
+                    let open = lanes.open(None, patient).await.unwrap();
                     tokio::task::yield_now().await;
                     (open.lane_use().lane, open.lane_use().sequence)
                 })
@@ -182,7 +225,7 @@ mod tests {
         let lanes = Arc::new(Lanes::new(ClientId(1), 1, 1000));
         lanes.observe_revision(Version(5));
         lanes.observe_revision(Version(3));
-        let mut open = lanes.open(patient).await.unwrap();
+        let mut open = lanes.open(None, patient).await.unwrap();
         assert_eq!(open.lane_use().revision, Version(5));
         lanes.observe_revision(Version(9));
         assert_eq!(open.lane_use().revision, Version(5), "a retry carries the same revision");

@@ -65,6 +65,8 @@ pub(crate) enum NodeError {
     WrongCluster { address: String },
     #[error("{address} is not used yet, because no cluster has a majority of the seeds")]
     NoCluster { address: String },
+    #[error("node {0} has too many requests for its description")]
+    Busy(NodeId),
     #[error("{0}")]
     Failed(String),
 }

@@ -136,7 +136,7 @@ pub(crate) struct RetryLoop<'a, W> {
     /// The leader that was tried last. The group is included because after a split a node may lead several groups under
     /// the same ballot.
     last_target: Option<(GroupId, NodeId, Ballot)>,
-    route_changes: Option<watch::Receiver<u64>>,
+    route_changes: Option<(GroupId, watch::Receiver<()>)>,
     resend_at: Option<Instant>,
     hedge_at: Option<Instant>,
     /// Set when no more attempts may be sent. The request fails with this reason, unless an attempt that is already in
@@ -235,6 +235,8 @@ impl<'a, W: Work> RetryLoop<'a, W> {
                     NextStep::Retry
                 }
                 Event::RouteChanged => {
+                    self.watch_routes();
+                    self.search_if_distrusted();
                     self.on_route_changed();
                     NextStep::Retry
                 }
@@ -483,9 +485,21 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         self.backoffs += 1;
     }
 
+    /// Subscribes to the changes of the request's route. The loop repeats if another group has become the owner
+    /// before the subscription began.
     fn watch_routes(&mut self) {
-        if self.route_changes.is_none() {
-            self.route_changes = Some(self.shared.cache.changes());
+        loop {
+            let view = self.shared.cache.view();
+            let group = self.route(&view).map(|route| route.group).unwrap_or_default();
+            if self.route_changes.as_ref().is_some_and(|(watched, _)| *watched == group) {
+                return;
+            }
+            // The old subscription may hold a notification that has not been handled yet.
+            let mut changes = self.shared.cache.changes_of(group);
+            if self.route_changes.is_some() {
+                changes.mark_changed();
+            }
+            self.route_changes = Some((group, changes));
         }
     }
 
@@ -552,10 +566,10 @@ fn poll_connecting(
 }
 
 /// Waits for a change of the routing cache. Never completes if there is no subscription.
-async fn changed(route_changes: &mut Option<watch::Receiver<u64>>) {
+async fn changed(route_changes: &mut Option<(GroupId, watch::Receiver<()>)>) {
     match route_changes {
         // `changed` cannot fail: the request keeps the client alive, and the client owns the channel's sender.
-        Some(route_changes) => drop(route_changes.changed().await),
+        Some((_, route_changes)) => drop(route_changes.changed().await),
         None => std::future::pending().await,
     }
 }

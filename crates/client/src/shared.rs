@@ -17,9 +17,10 @@ use crate::txn::{Admission, ReadBudget, SupportingGroups};
 use crate::watch::{Hub, MAX_POLLS};
 use crate::write_windows::WriteWindows;
 use scatter_protocol::group::Descriptor;
-use scatter_protocol::types::{ClientId, ClusterId, GroupId, NodeId, Version};
+use scatter_protocol::types::{ClientId, ClusterId, NodeId};
 use scatter_wire::{
-    Boundary, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Epoch, ReplicaRole, ReplyBody,
+    Boundary, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Refusal, ReplicaRole,
+    ReplyBody,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,58 +130,47 @@ impl Shared {
         }
     }
 
-    /// Records the revision (`stamp`) from a successful reply. Also refreshes the group's cached route if the reply's
-    /// `epoch` has a newer configuration version or range version than the cache.
-    pub(crate) fn learn_epoch(self: &Arc<Self>, node: NodeId, group: GroupId, epoch: Epoch, stamp: Version) {
-        self.lanes.observe_revision(stamp);
-        let view = self.cache.view();
-        let stale = view
-            .group(group)
-            .is_none_or(|known| known.configuration.version < epoch.configuration || known.range_version < epoch.range);
-        drop(view);
-        if stale {
-            self.refresh_from(node);
-        }
-    }
-
-    /// Fetches a node's description in the background, unless such a fetch is running.
-    fn refresh_from(self: &Arc<Self>, node: NodeId) {
-        let Some(guard) = self.searches.begin_describe(node) else { return };
-        let shared = Arc::clone(self);
-        tokio::spawn(async move {
-            let _guard = guard;
-            // Errors can be ignored. If the cached route stays stale, the group's next reply triggers another refresh.
-            drop(shared.describe_node(node).await);
-        });
-    }
-
     /// Returns how long a query waits for a connection. A DNS lookup that takes longer keeps running, so that the next
     /// query can use its result.
     fn connect_timeout(&self) -> Duration {
         DESCRIBE_TIMEOUT.max(self.config.connect_timeout)
     }
 
+    /// Connects to a node for a query.
+    pub(crate) async fn connect_node(&self, node: NodeId) -> Result<Connection, NodeError> {
+        within(self.connect_timeout(), self.nodes.connect(node)).await
+    }
+
+    /// Connects to a seed address for a query.
+    pub(crate) async fn connect_address(&self, address: &str) -> Result<Connection, NodeError> {
+        within(self.connect_timeout(), self.nodes.connect_to(address)).await
+    }
+
     /// Fetches and caches a node's description.
     pub(crate) async fn describe_node(&self, node: NodeId) -> Result<Description, NodeError> {
-        let connection = within(self.connect_timeout(), self.nodes.connect(node)).await?;
-        self.describe(&connection).await
+        self.describe(&self.connect_node(node).await?).await
     }
 
     /// Fetches and caches the description of the node at a seed address.
     pub(crate) async fn describe_address(&self, address: &str) -> Result<Description, NodeError> {
-        let connection = within(self.connect_timeout(), self.nodes.connect_to(address)).await?;
-        self.describe(&connection).await
+        self.describe(&self.connect_address(address).await?).await
     }
 
     /// Asks a node for the owner of a position, and caches the returned descriptors.
-    pub(crate) async fn locate(&self, node: NodeId, position: &Boundary) -> Result<Vec<Descriptor>, NodeError> {
-        let connection = within(self.connect_timeout(), self.nodes.connect(node)).await?;
+    pub(crate) async fn locate(
+        self: &Arc<Self>,
+        node: NodeId,
+        position: &Boundary,
+        timeout: Duration,
+    ) -> Result<Vec<Descriptor>, NodeError> {
+        let connection = self.connect_node(node).await?;
         // The reply names no cluster, so it could otherwise bring the routes of another one.
         if !self.nodes.is_confirmed(&connection) && self.describe(&connection).await?.cluster.is_none() {
             return Ok(Vec::new());
         }
+        connection.report_revisions(&self.lanes.stamp);
         let ask = async {
-            let budget_ms = u32::try_from(DESCRIBE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
+            let budget_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
             let body = ClientBody::Locate { position: position.clone() };
             let reply = connection.request(body, budget_ms, NO_FORWARDING).await;
             match reply.map_err(|error| NodeError::Failed(error.to_string()))? {
@@ -205,8 +195,9 @@ impl Shared {
                 }
             }
         };
-        let descriptors = within(DESCRIBE_TIMEOUT, ask).await?;
+        let descriptors = within(timeout, ask).await?;
         self.learn(&descriptors);
+        self.verify_hidden_owner(position.position(), &descriptors);
         Ok(descriptors)
     }
 
@@ -227,6 +218,7 @@ impl Shared {
                 self.learn_description(&description);
                 Ok(description)
             }
+            ReplyBody::Refused { refusal: Refusal::Overloaded, .. } => Err(NodeError::Busy(connection.identity().node)),
             ReplyBody::Refused { refusal, descriptors, stamp, .. } => {
                 if self.nodes.is_confirmed(connection) {
                     self.lanes.observe_revision(stamp);

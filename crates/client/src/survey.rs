@@ -17,6 +17,9 @@ const CONCURRENCY: usize = 64;
 /// The maximum number of nodes in one poll.
 const MAX_NODES: usize = 10_000;
 
+/// The delay before a node that has refused to describe itself is asked again.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(25);
+
 /// The result of polling all nodes.
 #[derive(Clone, Default, Debug)]
 pub struct Survey {
@@ -46,7 +49,14 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
     let mut survey = Survey::default();
     // Query the seeds and group members before the other known nodes. Many of those other nodes might no longer exist,
     // and each query to such a node has to time out.
-    let mut waiting: VecDeque<Recipient> = shared.config.seeds.iter().cloned().map(Recipient::Seed).collect();
+    let connected = shared.nodes.known().into_iter().filter(|node| shared.nodes.open(*node).is_some());
+    let connected = BTreeMap::from_iter(connected.filter_map(|node| Some((shared.nodes.address(node)?, node))));
+    // A seed that is a connected node is queried only once.
+    let recipient = |seed: &String| match connected.get(seed.as_str()) {
+        Some(node) => Recipient::Node(*node),
+        None => Recipient::Seed(seed.clone()),
+    };
+    let mut waiting: VecDeque<Recipient> = shared.config.seeds.iter().map(recipient).collect();
     waiting.extend(shared.cache.view().members().map(|member| Recipient::Node(member.node)));
     waiting.extend(shared.nodes.known().into_iter().map(Recipient::Node));
     let mut queried = BTreeSet::new();
@@ -65,7 +75,8 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
         }
         match tokio::time::timeout_at(deadline, queries.next()).await {
             Ok(Some((_, Ok(description)))) => {
-                waiting.extend(mentioned_nodes(&description).map(Recipient::Node));
+                let unasked = BTreeSet::from_iter(mentioned_nodes(&description).filter(|node| !queried.contains(node)));
+                waiting.extend(unasked.into_iter().map(Recipient::Node));
                 // Live nodes go first, because the timeouts of the dead ones may use up the time limit.
                 let living = description.nodes.iter().filter(|info| info.state != NodeState::Dead);
                 living.for_each(|info| waiting.push_front(Recipient::Node(info.node)));
@@ -104,12 +115,18 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
     survey
 }
 
+/// Asks again while the node refuses. It is alive, so the survey must end as incomplete if it gets no description.
 async fn query(shared: Arc<Shared>, recipient: Recipient) -> (Recipient, Result<Description, NodeError>) {
-    let answer = match &recipient {
-        Recipient::Node(node) => shared.describe_node(*node).await,
-        Recipient::Seed(address) => shared.describe_address(address).await,
-    };
-    (recipient, answer)
+    loop {
+        let answer = match &recipient {
+            Recipient::Node(node) => shared.describe_node(*node).await,
+            Recipient::Seed(address) => shared.describe_address(address).await,
+        };
+        if !matches!(answer, Err(NodeError::Busy(_))) {
+            return (recipient, answer);
+        }
+        tokio::time::sleep(BUSY_RETRY_DELAY).await;
+    }
 }
 
 /// Returns every node that a description mentions.

@@ -11,25 +11,35 @@
 //! decides which node to query and when to stop. This module adds the network and the timeout.
 
 use crate::cache::RingView;
-use crate::shared::Shared;
+use crate::shared::{DESCRIBE_TIMEOUT, Shared};
 use scatter_protocol::ring::routing::Search;
-use scatter_protocol::types::NodeId;
+use scatter_protocol::types::{GroupId, NodeId};
 use scatter_wire::Boundary;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout of one ring walk. If the key's owner is still unknown after this time, the request starts another walk.
+/// The timeout of one ring walk, without its waits for the rate limit. If the key's owner is still unknown after this
+/// time, the request starts another walk.
 const WALK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queries nodes until the owner of `goal` and its leader are known, no candidate remains, or the walk times out.
-pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
-    let end = Instant::now() + WALK_TIMEOUT;
+/// `suspect` is the cached owner that the walk is meant to verify.
+pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary, suspect: Option<GroupId>) {
+    let mut spent = Duration::ZERO;
     let mut search = Search::new(goal.position().clone());
-    while Instant::now() < end {
+    // Another walk may find the owner while this one waits for the rate limit.
+    let is_needed = || {
+        let view = shared.cache.view();
+        view.owner(goal.position()).is_none_or(|owner| owner.leader.is_none() || Some(owner.group) == suspect)
+    };
+    while spent < WALK_TIMEOUT && shared.searches.admit_lookup(is_needed).await {
         let Some(node) = next(&mut search, &shared.cache.view()) else { return };
         shared.metrics.walk_steps.add();
-        let answer = match shared.locate(node, goal).await {
+        let begun = Instant::now();
+        let answer = shared.locate(node, goal, DESCRIBE_TIMEOUT).await;
+        spent += begun.elapsed();
+        let answer = match answer {
             Ok(answer) => answer,
             Err(error) => {
                 tracing::debug!(%node, %error, "locate request failed during a ring walk");
@@ -45,9 +55,8 @@ pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
 /// Returns the next node to query. Tries the cached routes in reverse ring order, starting at the position that
 /// `search` is looking for.
 fn next(search: &mut Search, view: &RingView) -> Option<NodeId> {
-    let routes = view.routes();
-    let (before, after) = routes.split_at(routes.partition_point(|route| route.range.start <= *search.position()));
-    search.next_node(before.iter().rev().chain(after.iter().rev()).map(Arc::as_ref))
+    let position = search.position().clone();
+    search.next_node(view.closest_before(&position).map(Arc::as_ref))
 }
 
 #[cfg(test)]
@@ -57,7 +66,7 @@ mod tests {
     use bytes::Bytes;
     use scatter_protocol::group::{Configuration, Descriptor, Member, Role};
     use scatter_protocol::ring::{KeyRange, Position};
-    use scatter_protocol::types::{Ballot, ConfigurationVersion, GroupId, Incarnation, RangeVersion};
+    use scatter_protocol::types::{Ballot, ConfigurationVersion, Incarnation, RangeVersion};
 
     fn position(byte: u8) -> Position {
         if byte == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[byte])) }
@@ -103,6 +112,6 @@ mod tests {
             client.metrics().value("walks")
         };
         assert_eq!(walks(1..20), Some(2));
-        assert_eq!(walks(20..25), Some(7), "positions without a route may have different owners");
+        assert_eq!(walks(20..25), Some(3), "so do the positions of one gap");
     }
 }

@@ -225,6 +225,7 @@ impl AdminWork {
             | AdminRequest::Split { dry_run, .. }
             | AdminRequest::TakeOver { dry_run, .. } => *dry_run,
             AdminRequest::Status
+            | AdminRequest::GroupStatus { .. }
             | AdminRequest::Drain { .. }
             | AdminRequest::DrainUntilRestart
             | AdminRequest::Recover { .. }

@@ -177,7 +177,9 @@ impl<S: Store> Applier<S> {
             gate.set_applied(machine.state().applied);
         }
         // The gate of a removed replica is dropped once no other thread holds it.
-        self.read_gates.retain(|group, gate| Arc::strong_count(gate) > 1 || self.machines.contains_key(group));
+        if self.read_gates.len() >= self.machines.len() {
+            self.read_gates.retain(|group, gate| Arc::strong_count(gate) > 1 || self.machines.contains_key(group));
+        }
         let former = self.read_gates.insert(group, Arc::clone(&gate)).filter(|former| !Arc::ptr_eq(former, &gate));
         if let Some(former) = former {
             // Close the read gate that was just replaced, so that it admits no more reads. That gate belongs to an

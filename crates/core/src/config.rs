@@ -95,6 +95,9 @@ pub struct Config {
     /// The maximum number of new replicas on this node that wait for their first snapshot. A replica created by a split
     /// is exempt.
     pub max_incoming: usize,
+    /// The number of replicas from which a node sends fewer heartbeats and campaigns less often. After a failure, the
+    /// messages of all its groups would otherwise saturate the node, and so cause further elections.
+    pub many_replicas: usize,
 }
 
 impl Default for Config {
@@ -135,6 +138,7 @@ impl Default for Config {
             max_feature_level: FeatureLevel(u16::MAX),
             max_replicas: 10_000,
             max_incoming: 2,
+            many_replicas: 512,
         }
     }
 }

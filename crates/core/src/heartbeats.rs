@@ -212,6 +212,7 @@ impl Node {
         let Some(given) = given.filter(|given| given.proposal == proposal && given.generation.is_none()) else {
             return;
         };
+        let without: BTreeSet<&GroupId> = without.iter().collect();
         given.groups.retain(|member| !without.contains(&member.group));
         given.generation = Some(generation);
         given.heartbeat_at = now.instant;
@@ -237,20 +238,24 @@ impl Node {
         let held = if known { self.heartbeats.incoming.remove(&from) } else { None };
         let mut replicas = std::mem::take(&mut self.replicas);
         let mut cx = self.context(now, effects);
+        let mut idle = Vec::new();
         let delivered = held.filter(|held| {
             let fresh = (heartbeat.freshness_reply == held.asked.0).then_some(held.asked.1);
             leased
                 && held.groups.iter().all(|member| {
                     let fresh = fresh.filter(|_| heartbeat.except.binary_search(&member.group).is_err());
-                    let replica = replicas.get_mut(&member.group);
-                    replica.is_some_and(|replica| replica.on_node_heartbeat(from, member, heartbeat, fresh, &mut cx))
+                    let Some(replica) = replicas.get_mut(&member.group) else { return false };
+                    let is_valid = replica.on_node_heartbeat(from, member, heartbeat, fresh, &mut cx);
+                    idle.extend(replica.state.became_idle.then_some(member.group));
+                    is_valid
                 })
         });
         self.replicas = replicas;
-        self.touch_idle(delivered.iter().flat_map(|held| &held.groups));
         let (generation, sent_at, lease_nanos) = (heartbeat.generation, heartbeat.sent_at, heartbeat.lease_nanos);
         let answer = match delivered {
             Some(mut held) => {
+                // The next flush persists the decided slots of the groups that have become idle.
+                self.touched.extend(idle);
                 if heartbeat.freshness_reply == held.asked.0 {
                     held.asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
                 }
@@ -289,23 +294,16 @@ impl Node {
         }
         let mut replicas = std::mem::take(&mut self.replicas);
         let mut cx = self.context(now, effects);
+        let mut idle = Vec::new();
         for member in &given.groups {
             if let Some(replica) = replicas.get_mut(&member.group) {
                 replica.if_leading(|leading| leading.on_node_heartbeat_ack(from, member, ack, &mut cx));
+                idle.extend(replica.state.became_idle.then_some(member.group));
             }
         }
         self.replicas = replicas;
-        self.touch_idle(given.groups.iter());
+        self.touched.extend(idle);
         self.heartbeats.outgoing.insert(from, given);
-    }
-
-    /// Marks the groups that have become idle, so that the core's next flush persists their decided slots.
-    fn touch_idle<'a>(&mut self, member: impl Iterator<Item = &'a HeartbeatGroup>) {
-        let is_idle = |member: &&HeartbeatGroup| {
-            self.replicas.get(&member.group).is_some_and(|replica| replica.state.became_idle)
-        };
-        let resting: Vec<GroupId> = member.filter(is_idle).map(|member| member.group).collect();
-        self.touched.extend(resting);
     }
 
     /// Discards a heartbeat set that the peer has dropped.
@@ -505,7 +503,7 @@ impl Leading<'_> {
             && self.leader.is_idle_except_reads(self.state)
             && !self.leader.has_readers()
         {
-            let until = self.leader.peers.values().map(|peer| peer.coalesced_until).min();
+            let until = self.leader.peers.values().map(|peer| peer.coalesced_until.max(peer.backoff_until)).min();
             self.leader.heartbeat_at =
                 until.map_or(self.leader.heartbeat_at, |until| until.max(self.leader.heartbeat_at));
         }
@@ -523,9 +521,10 @@ impl Peer {
         self.through >= decided && self.next > decided && self.applied >= decided
     }
 
-    /// Returns true if node heartbeats make the group's own heartbeat to this member redundant.
+    /// Returns true if node heartbeats make the group's own heartbeat to this member redundant, or if the member is
+    /// silent and has just been sent one.
     pub(crate) fn is_heartbeat_redundant(&self, decided: crate::types::Slot, now: Instant) -> bool {
-        now < self.coalesced_until && self.holds_all(decided)
+        now < self.coalesced_until && self.holds_all(decided) || now < self.backoff_until
     }
 }
 

@@ -100,7 +100,7 @@ pub(crate) enum AfterSync {
 /// The contents of the data store when a node starts.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StateMachines {
-    /// The state machines, by replica.
+    /// The state machines, sorted by group.
     pub live: Vec<(ReplicaName, ApplyReport)>,
     /// The replicas whose state machine was merged into another group's.
     pub merged: Vec<(ReplicaName, MergeTarget)>,
@@ -164,6 +164,8 @@ pub struct Node {
     awaiting_apply: BTreeSet<GroupId>,
     /// The merged groups whose logs this node still keeps for lagging members.
     merged: BTreeSet<GroupId>,
+    /// True once this process has received an [`Input::Recover`].
+    was_asked_to_recover: bool,
     /// The clock readings of the current step.
     pub(crate) now: Now,
 }
@@ -345,6 +347,7 @@ impl Node {
                 });
             }
             Input::Recover { request, group, order } => {
+                self.was_asked_to_recover = true;
                 let fenced = self.fenced_nodes();
                 self.request(now, group, request, effects, |replica, cx| {
                     replica.on_recover(request, order, &fenced, cx);
@@ -500,6 +503,7 @@ impl Node {
             invitations: &mut self.invitations,
             probing: &mut self.probing,
             heartbeats: &mut self.heartbeats,
+            was_asked_to_recover: self.was_asked_to_recover,
         }
     }
 

@@ -10,6 +10,7 @@ mod full_queue;
 mod golden;
 mod harness;
 mod leader_clock;
+mod many_replicas;
 mod mixed_versions;
 mod outdated_survivor;
 mod read_steps;

@@ -94,9 +94,9 @@ pub enum Job {
     Watch(Box<WatchJob>),
     /// Ends a group's long polls and lock waits, because this node is no longer its leader.
     Deposed(GroupId),
-    /// Attaches a new replica's `ReadGate` to its state machine. The gate tells other threads whether they may read
-    /// from the replica.
-    Attach(GroupId, Arc<ReadGate>),
+    /// Attaches each new replica's `ReadGate` to its state machine. The gate tells other threads whether they may
+    /// read from the replica.
+    Attach(Vec<(GroupId, Arc<ReadGate>)>),
     /// Resumes the snapshot chunks that were waiting for an SST ingestion to finish.
     Ingested,
     /// Quarantines the replicas whose data the store has found damaged.
@@ -376,9 +376,10 @@ impl Worker {
                 Job::CutView(request) => drop(request.reply.send(self.applier.cut_view(&request.cursor))),
                 Job::Watch(job) => self.handle_watch_job(*job),
                 Job::Deposed(group) => self.on_deposed(group),
-                Job::Attach(group, gate) => {
-                    self.applier.attach(group, gate);
-                    self.publish();
+                Job::Attach(gates) => {
+                    let groups = gates.iter().map(|(group, _)| *group).collect();
+                    gates.into_iter().for_each(|(group, gate)| self.applier.attach(group, gate));
+                    self.publish_groups(groups);
                 }
                 Job::Ingested => self.store_deferred(),
                 Job::Damaged => self.review_quarantines(),

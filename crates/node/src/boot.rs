@@ -247,7 +247,8 @@ fn last_unneeded_slot(replica: &RecoveredReplica, machines: &StateMachines) -> S
 }
 
 fn applied(replica: &RecoveredReplica, machines: &StateMachines) -> Option<Slot> {
-    machines.live.iter().find(|(name, _)| *name == replica.replica).map(|(_, report)| report.applied)
+    let index = machines.live.binary_search_by_key(&replica.replica.group, |(name, _)| name.group).ok()?;
+    machines.live.get(index).filter(|(name, _)| *name == replica.replica).map(|(_, report)| report.applied)
 }
 
 /// Truncates each replica's log to its newest `max_bytes`, but keeps all unapplied entries. The core cannot enforce

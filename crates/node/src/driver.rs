@@ -60,7 +60,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
+
+/// The maximum number of concurrent reads of old log entries. A returning node may lag in every group, and each read
+/// takes a thread and up to 4 MiB.
+const MAX_LOG_READS: usize = 8;
 
 /// A request that is waiting for the core's reply.
 enum PendingRequest {
@@ -128,6 +132,8 @@ pub struct Driver {
     transport: Option<Transport>,
     log: LogHandle,
     log_reader: LogReader,
+    /// See [`MAX_LOG_READS`].
+    log_reads: Arc<Semaphore>,
     /// The batches not yet submitted to the log thread, oldest first.
     backlog: VecDeque<LogBatch>,
     backlog_bytes: usize,
@@ -161,6 +167,9 @@ pub struct Driver {
     progress: Rc<Cell<Progress>>,
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
+    /// True if a leader has changed since `view_published_at`.
+    is_view_outdated: bool,
+    view_published_at: Instant,
     /// The number of fenced nodes that was last reported to the apply thread.
     fenced: usize,
     resources: Resources,
@@ -187,6 +196,8 @@ pub struct Driver {
     phase: Phase,
     /// The leadership transfers started because the node is unhealthy or shutting down.
     transfers: BTreeMap<GroupId, LeadershipTransfer>,
+    /// The earliest time at which a stopping node looks again for groups that it leads.
+    next_transfer_scan: Instant,
     /// The earliest time at which an unhealthy node retries its leadership transfers.
     next_unhealthy_transfer: Option<Instant>,
     catching_up: CatchUpTracker,
@@ -223,6 +234,7 @@ impl Driver {
             transport: None,
             log: parts.log,
             log_reader: parts.log_reader,
+            log_reads: Arc::new(Semaphore::new(MAX_LOG_READS)),
             backlog: VecDeque::new(),
             backlog_bytes: 0,
             backpressure,
@@ -243,6 +255,8 @@ impl Driver {
             dials: peers::Dials::default(),
             leadership: BTreeMap::new(),
             leader_changes: 0,
+            is_view_outdated: false,
+            view_published_at: Instant(0),
             fenced: 0,
             resources: Resources::new(parts.policies.cpu_millicores),
             gossip_settings: parts.gossip,
@@ -260,6 +274,7 @@ impl Driver {
             is_disk_failing: false,
             phase: Phase::Running,
             transfers: BTreeMap::new(),
+            next_transfer_scan: Instant(0),
             next_unhealthy_transfer: None,
             catching_up,
             stalls: StallTracker::default(),
@@ -347,7 +362,7 @@ async fn serve(shared: &SharedDriver) -> ExitReason {
             }
             if driver.phase == Phase::Stopping {
                 let by = *drained_by.get_or_insert_with(|| tokio::time::Instant::now() + TRANSFER_TIMEOUT);
-                if driver.transfers_completed() && driver.pending.is_empty() || tokio::time::Instant::now() >= by {
+                if driver.pending.is_empty() && driver.transfers_completed() || tokio::time::Instant::now() >= by {
                     driver.submit_final_writes();
                     driver.leave_gossip();
                     return ExitReason::Shutdown;
@@ -358,8 +373,13 @@ async fn serve(shared: &SharedDriver) -> ExitReason {
                 view_at = tokio::time::Instant::now() + driver.view_interval();
             }
             let gossip = driver.gossip.as_ref().filter(|_| driver.node.is_active()).and_then(GossipState::deadline);
-            let deadlines =
-                [driver.node.deadline(), gossip, driver.backpressure.deadline(), driver.deferred.deadline()];
+            let deadlines = [
+                driver.node.deadline(),
+                gossip,
+                driver.backpressure.deadline(),
+                driver.deferred.deadline(),
+                driver.view_deadline(),
+            ];
             driver.deadline = deadlines.into_iter().flatten().min();
             driver.serving.counts.set_longest_iteration(longest_iteration.record(begun, tokio::time::Instant::now()));
             driver.deadline.map_or(VIEW_INTERVAL, |at| at.since(crate::clock::instant()))

@@ -1,12 +1,12 @@
 //! The node's gossip state: liveness, group placement and load of all nodes. These are hints; safety does not depend
 //! on them. The driver owns the state and sends its datagrams over the peer connections.
 
-use crate::serving::{Leadership, ReplicaTable, ServingState};
+use crate::serving::{ReplicaTable, ServingState};
 use bytes::Bytes;
 use scatter_core::degradation::Degraded;
 use scatter_core::policy::{NodeHint, Usage};
 use scatter_core::time::Instant;
-use scatter_core::types::{FeatureLevel, GroupId, NodeId};
+use scatter_core::types::{FeatureLevel, NodeId};
 use scatter_gossip::{
     Counters, Flags, Gossip, Load, MAX_ZONES, Outgoing, Profile, Settings, StartError, State, ZoneRoundTrip,
 };
@@ -45,8 +45,8 @@ pub struct LocalStatus {
     pub usage: Usage,
 }
 
-/// The local replicas and their leaders.
-type Tables = (Arc<ReplicaTable>, Arc<BTreeMap<GroupId, Leadership>>);
+/// The local replicas and the number of changes of their leaders.
+type Tables = (Arc<ReplicaTable>, u64);
 
 /// This node's gossip instance and the state that it last published.
 pub struct GossipState {
@@ -55,7 +55,7 @@ pub struct GossipState {
     started: Instant,
     profile: Profile,
     load_at: Instant,
-    /// The replica table and the map of leaders from which this node last built the group descriptors that it gossips.
+    /// The state from which this node last built the group descriptors that it gossips.
     published: Option<Tables>,
     /// The revision of gossip's group table up to which descriptors have been copied into the routing table.
     revision: u64,
@@ -185,11 +185,11 @@ impl GossipState {
         if is_changed && let Err(error) = self.gossip.set_profile(now, self.profile.clone()) {
             tracing::warn!(%error, "cannot publish the node's gossip profile");
         }
-        let tables = (serving.groups.load_full(), serving.leadership.load_full());
+        let tables = (serving.groups.load_full(), serving.leadership.changes());
         let is_published = self
             .published
             .as_ref()
-            .is_some_and(|(groups, leaders)| Arc::ptr_eq(groups, &tables.0) && Arc::ptr_eq(leaders, &tables.1));
+            .is_some_and(|(groups, leaders)| Arc::ptr_eq(groups, &tables.0) && *leaders == tables.1);
         if !is_published {
             self.gossip.learn_descriptors(now, &serving.descriptors());
             self.published = Some(tables);

@@ -33,6 +33,7 @@
 //! | `read-probe` | Measures the disk's read latency | [`storage::read_probe`] |
 //! | `write-probe` | Tests that the disk accepts writes | [`watchdog`] |
 //! | `scan` | Reads scan pages | [`service`] |
+//! | `report` | Builds the description and the status of a node that knows many groups | [`service`] |
 //! | Tokio blocking pool | Reads that miss the caches | [`disk_reads`] |
 //!
 //! Threads send [`events`] to the driver and share read-mostly state through [`serving`]. Background threads lower

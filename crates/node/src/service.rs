@@ -9,6 +9,7 @@ mod cuts;
 mod drain_marker;
 mod pages;
 mod reads;
+mod reports;
 pub(crate) mod session_guard;
 mod sessions;
 mod transactions;
@@ -23,25 +24,22 @@ use crate::apply::{LongPollJob, LongPollWaiter, WatchJob};
 use crate::batcher::Batcher;
 use crate::events::{Event, Inbox, ReadAt, Reader, Waiter};
 use crate::request_trace::TracedWaiter;
-use crate::serving::{PendingOperation, ReplicaView, ServingState};
+use crate::serving::{ReplicaView, ServingState};
 use crate::transport::{ClientService, IncomingRequest};
 use bytes::Bytes;
 use drain_marker::DrainMarker;
 use pages::PageReaders;
+use reports::Reports;
 use scatter_core::admission::Demand;
 use scatter_core::codec::Decode;
 use scatter_core::command::Command;
 use scatter_core::ring::{Key, Position};
 use scatter_core::serving::MAX_WAITERS;
-use scatter_core::types::{GroupId, NodeId, RangeVersion};
+use scatter_core::types::{GroupId, NodeId};
 use scatter_core::wait::Ask;
-use scatter_wire::{
-    ClientBody, Consistency, Description, Identity, LocalNode, LocalReply, NodeInfo, NodeState, Refusal, ReplicaInfo,
-    ReplicaRole, ReplyBody, Traced,
-};
+use scatter_wire::{ClientBody, Consistency, Identity, LocalNode, LocalReply, Refusal, ReplyBody, Traced};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -61,6 +59,7 @@ pub struct NodeService {
     /// Limits concurrent searches for a split point, which read a lot of data.
     midpoint_searches: Arc<Semaphore>,
     page_readers: Arc<PageReaders>,
+    reports: Arc<Reports>,
     /// See [`transactions::MAX_PART_READS`].
     part_reads: Arc<Semaphore>,
     /// Limits concurrent long polls.
@@ -82,7 +81,7 @@ impl std::fmt::Debug for NodeService {
 }
 
 impl NodeService {
-    /// Creates the service and starts its scan threads.
+    /// Creates the service and starts its threads for scans and reports.
     pub fn new(
         serving: Arc<ServingState>,
         inbox: Arc<Inbox>,
@@ -105,6 +104,7 @@ impl NodeService {
             drain_marker,
             midpoint_searches,
             page_readers,
+            reports: Arc::new(Reports::start()?),
             part_reads: Arc::new(Semaphore::new(transactions::MAX_PART_READS)),
             waiters,
             watch_polls: Arc::new(Semaphore::new(MAX_WATCH_POLLS)),
@@ -135,11 +135,9 @@ impl NodeService {
             ClientBody::Txn { request } => self.txn(request, waiter),
             ClientBody::Cut { command } => self.cut_command(&command, waiter),
             ClientBody::CutPage { cursor, limits } => self.cut_page(*cursor, limits, waiter),
-            ClientBody::Describe => waiter.answer(ReplyBody::Description { description: self.describe() }),
+            ClientBody::Describe => self.describe(waiter),
             ClientBody::Administer { request } => self.administer(request, waiter),
-            ClientBody::Locate { position } => {
-                waiter.answer(ReplyBody::Located { descriptors: self.serving.hints(position.position()) });
-            }
+            ClientBody::Locate { position } => waiter.answer(self.locate(position.position())),
             ClientBody::Scan { scan, limits, consistency } => {
                 self.scan(scan, limits, consistency, ReadAt::Leader, waiter)
             }
@@ -191,7 +189,7 @@ impl NodeService {
         let Some(replica) = keys.first().and_then(|key| self.serving.find(key)) else {
             return waiter.answer(self.not_owner(keys.first().copied()));
         };
-        let leader = self.serving.leadership.load().get(&replica.group).and_then(|leadership| leadership.leader);
+        let leader = self.serving.leadership.leader(replica.group);
         // Only an up-to-date leader can tell that a batch spans groups. Another replica may not yet have applied a
         // merge that put all the keys into one group.
         let is_current_leader = leader == Some(self.identity.node) && replica.gate.has_applied_floor();
@@ -272,59 +270,6 @@ impl NodeService {
     fn not_owner_of(&self, position: &Position) -> ReplyBody {
         let descriptors = self.serving.hints(position);
         ReplyBody::Refused { refusal: Refusal::NotOwner, retry_after_ms: 0, descriptors, stamp: Default::default() }
-    }
-
-    fn describe(&self) -> Description {
-        let view = self.serving.view.load();
-        let replicas = view.replicas.iter().map(|status| self.replica(status)).collect();
-        let state = if view.cluster.is_none() {
-            NodeState::Joining
-        } else if view.draining {
-            if view.replicas.is_empty() { NodeState::Drained } else { NodeState::Draining }
-        } else {
-            NodeState::Alive
-        };
-        let own = NodeInfo {
-            node: self.identity.node,
-            peer_address: self.identity.peer_address.clone(),
-            http_address: self.identity.http_address.clone(),
-            zone: self.identity.zone.clone(),
-            state,
-            replicas,
-        };
-        let others = view.nodes.iter().filter(|node| node.node != self.identity.node);
-        Description {
-            cluster_name: self.identity.cluster_name.clone(),
-            cluster: view.cluster,
-            node: own,
-            descriptors: self.serving.known_descriptors(),
-            nodes: others.chain(&view.resolved).cloned().collect(),
-        }
-    }
-
-    fn replica(&self, status: &scatter_core::node::ReplicaStatus) -> ReplicaInfo {
-        let replica = self.serving.group(status.replica.group);
-        let figure =
-            |read: fn(&crate::serving::ReplicaStats) -> u64| replica.as_ref().map_or(0, |replica| read(&replica.stats));
-        ReplicaInfo {
-            group: status.replica.group,
-            incarnation: status.replica.incarnation,
-            role: match status.role {
-                "leader" => ReplicaRole::Leader,
-                "learner" => ReplicaRole::Learner,
-                "joining" => ReplicaRole::Joining,
-                "merged" => ReplicaRole::Merged,
-                _ => ReplicaRole::Follower,
-            },
-            ballot: status.ballot,
-            decided: status.decided,
-            applied: status.applied,
-            keys: figure(|stats| stats.keys.load(Ordering::Relaxed)),
-            bytes: figure(|stats| stats.bytes.load(Ordering::Relaxed)),
-            operations_per_second: figure(|stats| stats.per_second.load(Ordering::Relaxed)),
-            pending: replica.as_ref().and_then(|replica| replica.pending.as_ref()).map(PendingOperation::info),
-            range_version: replica.as_ref().map_or(RangeVersion(0), |replica| replica.range_version),
-        }
     }
 }
 

@@ -7,8 +7,10 @@
 
 mod deferred;
 mod hints;
+mod leaders;
 mod stats;
 
+pub use leaders::{Leaders, Leadership};
 pub use stats::ReplicaStats;
 
 use crate::admission::Admission;
@@ -249,15 +251,6 @@ impl ReplicaView {
     }
 }
 
-/// A group's leadership, as known to the local replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Leadership {
-    /// The leader, if known.
-    pub leader: Option<NodeId>,
-    /// The leader's ballot or, if no leader is known, the highest ballot that the local replica has promised.
-    pub ballot: Ballot,
-}
-
 /// The sizes of the log queue and the peer send queues.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Queues {
@@ -351,7 +344,7 @@ pub struct ServingState {
     /// The local replicas.
     pub groups: ArcSwap<ReplicaTable>,
     /// The leader of each group with a local replica.
-    pub leadership: ArcSwap<BTreeMap<GroupId, Leadership>>,
+    pub leadership: Leaders,
     /// The latest snapshot of the driver's state.
     pub view: ArcSwap<NodeView>,
     /// See [`scatter_core::lineage::Lineage::former_addresses`].
@@ -395,7 +388,7 @@ impl ServingState {
             store,
             disk_reads: DiskReads::default(),
             groups: ArcSwap::default(),
-            leadership: ArcSwap::default(),
+            leadership: Leaders::default(),
             view: ArcSwap::default(),
             former_addresses: ArcSwap::default(),
             routes: RwLock::new(RoutingTable::new(MAX_NODE_ROUTES)),
@@ -493,20 +486,27 @@ impl ServingState {
     /// Returns true if `node` is the last known leader of `group`.
     #[must_use]
     pub fn leads(&self, node: NodeId, group: GroupId) -> bool {
-        self.leadership.load().get(&group).is_some_and(|leadership| leadership.leader == Some(node))
+        self.leadership.leader(group) == Some(node)
     }
 
     /// Returns the descriptors of all groups with a local replica.
     #[must_use]
     pub fn descriptors(&self) -> Vec<Descriptor> {
-        let leadership = self.leadership.load();
-        self.groups.load().iter().map(|replica| descriptor(replica, leadership.get(&replica.group))).collect()
+        self.groups.load().iter().map(|replica| self.descriptor(replica)).collect()
     }
 
     /// Returns the descriptor of one local replica's group.
     #[must_use]
     pub fn descriptor(&self, replica: &ReplicaView) -> Descriptor {
-        descriptor(replica, self.leadership.load().get(&replica.group))
+        let leadership = self.leadership.get(replica.group);
+        Descriptor {
+            group: replica.group,
+            configuration: replica.configuration.clone(),
+            range_version: replica.range_version,
+            range: replica.range.clone(),
+            leader: leadership.and_then(|leadership| leadership.leader),
+            ballot: leadership.map_or(Ballot::ZERO, |leadership| leadership.ballot),
+        }
     }
 }
 
@@ -545,16 +545,5 @@ impl ReadContext for LoadedView<'_> {
 
     fn now(&self) -> scatter_core::time::Instant {
         crate::clock::instant()
-    }
-}
-
-fn descriptor(replica: &ReplicaView, leadership: Option<&Leadership>) -> Descriptor {
-    Descriptor {
-        group: replica.group,
-        configuration: replica.configuration.clone(),
-        range_version: replica.range_version,
-        range: replica.range.clone(),
-        leader: leadership.and_then(|leadership| leadership.leader),
-        ballot: leadership.map_or(Ballot::ZERO, |leadership| leadership.ballot),
     }
 }

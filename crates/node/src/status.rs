@@ -13,7 +13,7 @@ use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::RecoveryRecord;
 use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Side};
 use scatter_core::readiness::StalledVoter;
-use scatter_core::types::{FeatureLevel, NodeId};
+use scatter_core::types::{FeatureLevel, GroupId, NodeId};
 use scatter_service::http::Routes;
 use scatter_wire::Identity;
 use serde_json::{Value, json};
@@ -173,13 +173,14 @@ fn stalls(serving: &ServingState, own: NodeId) -> Vec<Value> {
     serving.watchdog.stall(Instant::now()).map(local).into_iter().chain(view.stalled_voters.iter().map(voter)).collect()
 }
 
-/// Returns the JSON body of `/v1/status`.
+/// Returns the JSON body of `/v1/status`. If `only` is set, the replicas of other groups are omitted.
 #[must_use]
-pub fn status(serving: &ServingState, identity: &Identity) -> Value {
+pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>) -> Value {
     let view = serving.view.load();
     let replicas: Vec<Value> = view
         .replicas
         .iter()
+        .filter(|status| only.is_none_or(|group| group == status.replica.group))
         .map(|status| {
             let replica = serving.group(status.replica.group);
             let stats = replica.as_ref().map(|replica| &replica.stats);
@@ -215,7 +216,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
             })
         })
         .collect();
-    json!({
+    let mut status = json!({
         "cluster": { "name": identity.cluster_name, "id": view.cluster.map(|id| id.to_string()) },
         "node": {
             "id": identity.node.to_string(),
@@ -226,7 +227,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
             "boot": identity.boot,
         },
         "draining": view.draining,
-        "replicas": replicas,
+        "replicas": null,
         "load": load(&view.load),
         "min_size": serving.settings.min_size,
         "target_size": serving.settings.target_size,
@@ -257,7 +258,10 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         })),
         "disk_findings": view.disk_findings,
         "security": serving.guard.problems(),
-    })
+    });
+    // The macro would copy every replica.
+    status["replicas"] = replicas.into();
+    status
 }
 
 fn load(load: &NodeLoad) -> Value {
@@ -391,6 +395,6 @@ pub fn routes(serving: Arc<ServingState>, identity: Identity) -> Routes {
 }
 
 async fn show(State((serving, identity)): State<(Arc<ServingState>, Arc<Identity>)>) -> impl IntoResponse {
-    let body = status(&serving, &identity).to_string();
+    let body = status(&serving, &identity, None).to_string();
     ([(axum::http::header::CONTENT_TYPE, "application/json")], body)
 }

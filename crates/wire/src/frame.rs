@@ -79,7 +79,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions that this build supports.
-    pub const OURS: Self = Self { lowest: 1, highest: 9 };
+    pub const OURS: Self = Self { lowest: 1, highest: 10 };
 
     /// Returns the highest version that both sides support.
     pub fn agree(self, theirs: Self) -> Result<u16, FrameError> {

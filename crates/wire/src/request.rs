@@ -226,6 +226,7 @@ impl ClientBody {
     #[must_use]
     pub fn since(&self) -> u16 {
         match self {
+            Self::Administer { request: AdminRequest::GroupStatus { .. } } => 10,
             Self::Read { .. } | Self::Write { .. } | Self::Describe | Self::Administer { .. } | Self::Locate { .. } => {
                 1
             }
@@ -426,6 +427,11 @@ pub enum AdminRequest {
         /// The nodes to fence.
         nodes: Vec<NodeId>,
     },
+    /// Like [`AdminRequest::Status`], but the document lists at most one replica. Requires wire version 10.
+    GroupStatus {
+        /// The group of that replica.
+        group: GroupId,
+    },
 }
 
 codec_enum!(AdminRequest {
@@ -440,4 +446,5 @@ codec_enum!(AdminRequest {
     9 => DrainUntilRestart,
     10 => RecoverBeside { group, order },
     11 => MergeWith { group, from, range_version, loser, loser_version },
+    12 => GroupStatus { group },
 });

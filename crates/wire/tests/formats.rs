@@ -142,6 +142,7 @@ fn admin() -> impl Strategy<Value = AdminRequest> {
     let new_member = (node(), ".{0,20}").prop_map(|(node, address)| NewMember { node, address });
     prop_oneof![
         Just(AdminRequest::Status),
+        any::<u64>().prop_map(|group| AdminRequest::GroupStatus { group: GroupId(group) }),
         any::<bool>().prop_map(|on| AdminRequest::Drain { on }),
         Just(AdminRequest::DrainUntilRestart),
         (any::<u64>(), proptest::collection::vec(any::<u64>(), 0..4)).prop_map(|(group, survivors)| {

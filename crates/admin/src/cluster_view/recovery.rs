@@ -90,7 +90,7 @@ impl ClusterView {
     /// Returns whether the node hosts a replica of `group`, or `None` if the node is unreachable.
     #[must_use]
     pub fn hosts(&self, node: NodeId, group: GroupId) -> Option<bool> {
-        let replicas = &self.survey.descriptions.get(&node)?.node.replicas;
-        Some(replicas.iter().any(|replica| replica.group == group && replica.role != ReplicaRole::Merged))
+        let hosts = self.replicas(group).any(|(host, replica)| host == node && replica.role != ReplicaRole::Merged);
+        self.survey.descriptions.contains_key(&node).then_some(hosts)
     }
 }

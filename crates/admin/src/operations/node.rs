@@ -14,6 +14,7 @@ use scatter_service::Problem;
 use scatter_wire::NodeState;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -130,15 +131,12 @@ pub(crate) async fn remove(
     // For each group, choose the eligible node with the fewest replicas as the replacement. A node's count includes the
     // replicas that earlier iterations of this loop assigned to it.
     let mut changes: Vec<Replacement> = Vec::new();
+    let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
     for group in &groups {
-        let given = |node: &NodeId| {
-            let given = changes
-                .iter()
-                .filter(|change| change.new_member.as_ref().is_some_and(|new_member| new_member.node == *node));
-            view.replica_count(*node) + given.count()
-        };
-        let to = replacements(&view, group).into_iter().min_by_key(given);
+        let replicas = |node: &NodeId| view.replica_count(*node) + given.get(node).unwrap_or(&0);
+        let to = replacements(&view, group).into_iter().min_by_key(replicas);
         let new_member = to.and_then(|node| Some(NewMember { node, address: view.peer_address(node)? }));
+        new_member.iter().for_each(|member| *given.entry(member.node).or_default() += 1);
         changes.push(Replacement { group: group.group, version: group.configuration.version, new_member });
     }
     let shown = changes.iter().map(|change| {

@@ -194,7 +194,7 @@ fn check_safe_to_fence(view: &ClusterView, plan: &Plan) -> Result<(), Problem> {
 async fn check_still_unreachable(client: &Client, plan: &Plan) -> Result<(), AdminError> {
     for delay in [Duration::ZERO, RECHECK_INTERVAL] {
         tokio::time::sleep(delay).await;
-        let queries = plan.fenced.iter().map(|node| client.node_status(*node, Some(RECHECK_INTERVAL)));
+        let queries = plan.fenced.iter().map(|node| client.group_status(*node, plan.group, RECHECK_INTERVAL));
         let replies = futures::future::join_all(queries).await;
         if let Some((node, _)) = plan.fenced.iter().zip(replies).find(|(_, reply)| reply.is_ok()) {
             let text = format!("node {node} is reachable again, so the recovery has not started");

@@ -10,6 +10,8 @@ use axum::response::Response;
 use futures::future::join_all;
 use scatter_protocol::check::CheckStep;
 use scatter_protocol::cut::{CutAction, CutCommand, CutOutcome};
+use scatter_protocol::ring::Position;
+use scatter_protocol::types::GroupId;
 use scatter_service::Problem;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -29,23 +31,35 @@ pub(crate) async fn start(
     OperationRequest { dry_run, body: StartBody {} }: OperationRequest<StartBody>,
 ) -> Result<Response, Problem> {
     let group = group_id(&id)?;
+    let mut plan = json!({ "group": group.to_string(), "dry_run": dry_run });
+    // The cached view comes first. A check of all groups would otherwise poll the whole cluster for each of them.
+    if !dry_run
+        && let Ok(known) = available_group(&*admin.view().await, group)
+        && let Some(slot) = start_at(&admin, group, &known.range.start).await?
+    {
+        plan["slot"] = slot.into();
+        return Ok(json_response(&plan));
+    }
     admin.invalidate_view().await;
     let at = available_group(&*admin.view().await, group)?.range.start.clone();
-    let mut plan = json!({ "group": group.to_string(), "dry_run": dry_run });
     if !dry_run {
-        let command = CutCommand { at, action: CutAction::Check { step: CheckStep::Start } };
-        match admin.client.cut_command(command, Some(START_TIMEOUT)).await {
-            Ok(CutOutcome::Done { mark }) if mark.group == group => plan["slot"] = mark.slot.0.into(),
-            Ok(CutOutcome::Unsupported) => {
-                return Err(conflict(
-                    "checks need feature level 7: upgrade all nodes, and unset `cluster.max_feature_level`",
-                ));
-            }
-            Ok(_) => return Err(retryable_conflict("the group's range has changed")),
-            Err(error) => return Err(unavailable(error.to_string())),
-        }
+        let slot = start_at(&admin, group, &at).await?;
+        plan["slot"] = slot.ok_or_else(|| retryable_conflict("the group's range has changed"))?.into();
     }
     Ok(json_response(&plan))
+}
+
+/// Starts a check in the owner of `at`, and returns its slot. Returns `None` if that owner is no longer `group`.
+async fn start_at(admin: &Admin, group: GroupId, at: &Position) -> Result<Option<u64>, Problem> {
+    let command = CutCommand { at: at.clone(), action: CutAction::Check { step: CheckStep::Start } };
+    match admin.client.cut_command(command, Some(START_TIMEOUT)).await {
+        Ok(CutOutcome::Done { mark }) if mark.group == group => Ok(Some(mark.slot.0)),
+        Ok(CutOutcome::Unsupported) => {
+            Err(conflict("checks need feature level 7: upgrade all nodes, and unset `cluster.max_feature_level`"))
+        }
+        Ok(_) => Ok(None),
+        Err(error) => Err(unavailable(error.to_string())),
+    }
 }
 
 /// Responds with the most advanced check that a member knows, and with the members that still compute a digest.
@@ -57,7 +71,8 @@ pub(crate) async fn progress(
     parameters(query.as_deref(), &[])?;
     let (group, view) = (group_id(&id)?, admin.view().await);
     let members = &view.descriptor(group).ok_or_else(|| unknown_group(group))?.configuration.members;
-    let statuses = join_all(members.iter().map(|it| NodeStatus::fetch(&admin.client, it.node, STATUS_TIMEOUT))).await;
+    let fetch = |node| NodeStatus::fetch_group(&admin.client, node, group, STATUS_TIMEOUT);
+    let statuses = join_all(members.iter().map(|it| fetch(it.node))).await;
     let replicas =
         members.iter().zip(&statuses).filter_map(|(it, status)| Some((it.node, status.as_ref()?.replica(group)?)));
     let reports =

@@ -10,7 +10,7 @@ use crate::work::{AttemptResult, NextStep, Work};
 use scatter_protocol::command::{IDEMPOTENCY_FULL, Outcome};
 use scatter_protocol::txn::TxnOutcome;
 use scatter_protocol::types::{GroupId, NodeId, Version};
-use scatter_wire::{CallError, ReadSource, Refusal, ReplyBody};
+use scatter_wire::{CallError, Epoch, ReadSource, Refusal, ReplyBody};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -127,25 +127,25 @@ impl<W: Work> RetryLoop<'_, W> {
         match reply {
             ReplyBody::Value { group, epoch, stamp, path, .. } => {
                 self.record_read(target.node, *group, *path);
-                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
+                self.learn_epoch(target.node, *group, *epoch, *stamp);
             }
             ReplyBody::Outcome { outcome, group, epoch, stamp } => {
                 self.record_leader_reply(*group);
-                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
+                self.learn_epoch(target.node, *group, *epoch, *stamp);
                 if *outcome == Outcome::NotOwner {
                     return self.on_rejected(target, &Refusal::NotOwner, Duration::ZERO);
                 }
             }
             ReplyBody::Txn { outcome, group, epoch, stamp } => {
                 self.record_leader_reply(*group);
-                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
+                self.learn_epoch(target.node, *group, *epoch, *stamp);
                 if *outcome != TxnOutcome::Unsupported {
                     self.shared.supporting_groups.insert(*group);
                 }
             }
             ReplyBody::Page { group, epoch, path, .. } => {
                 self.record_read(target.node, *group, *path);
-                self.shared.learn_epoch(target.node, *group, *epoch, Version(0));
+                self.learn_epoch(target.node, *group, *epoch, Version(0));
             }
             ReplyBody::Cut { .. } | ReplyBody::Watched { .. } => self.record_leader_reply(target.group),
             ReplyBody::Refused { .. }
@@ -162,6 +162,24 @@ impl<W: Work> RetryLoop<'_, W> {
             | ReplyBody::Timed { .. } => {}
         }
         RetryTiming::After(Duration::ZERO)
+    }
+
+    /// Records the revision (`stamp`) from a successful reply. Also refreshes the group's cached route if the reply's
+    /// `epoch` has a newer configuration version or range version than the cache.
+    fn learn_epoch(&self, node: NodeId, group: GroupId, epoch: Epoch, stamp: Version) {
+        self.shared.lanes.observe_revision(stamp);
+        let view = self.shared.cache.view();
+        let known = view.group(group);
+        if known.is_some_and(|it| it.configuration.version >= epoch.configuration && it.range_version >= epoch.range) {
+            return;
+        }
+        let position = match (self.routing_key, known) {
+            (RoutingKey::Key(key), _) => key.position(),
+            (RoutingKey::Position(position), _) => position.clone(),
+            (RoutingKey::Group(_), Some(known)) => known.range.start.clone(),
+            (RoutingKey::Group(_), None) => return,
+        };
+        self.shared.refresh_route(node, group, position);
     }
 
     fn on_rejected(&mut self, target: Target, refusal: &Refusal, retry_after: Duration) -> RetryTiming {

@@ -98,6 +98,17 @@ impl<W: Work> RetryLoop<'_, W> {
         }
     }
 
+    /// Starts a leader search if a long poll waits at a node that the cache no longer trusts. No timer would start one
+    /// before the poll's end.
+    pub(super) fn search_if_distrusted(&mut self) {
+        if let Some(target) = self.open.last().map(|open| open.target)
+            && !self.work.long_poll_duration().is_zero()
+            && self.target().is_none()
+        {
+            self.on_unreachable(target);
+        }
+    }
+
     /// Starts a leader search after the connection to `target` failed or closed.
     pub(super) fn on_unreachable(&mut self, target: Target) {
         self.shared.search_leader(target.group, Some(Suspect { node: target.node, ballot: target.ballot }));

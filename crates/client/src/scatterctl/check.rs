@@ -5,6 +5,7 @@ use crate::error::{Exit, Failure};
 use crate::output::{Output, cell};
 use crate::remote::Remote;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// The pause between two polls grows with the check's duration, within this range.
@@ -41,8 +42,8 @@ pub(crate) async fn check(remote: &Remote, output: &Output, Check { mut groups }
         }
         // Splits can have created further groups.
         let all = if is_named { Vec::new() } else { ring().await? };
-        let is_new = |group: &&Value| checks.iter().all(|check| check["group"] != group["id"]);
-        groups = all.iter().filter(is_new).map(|group| cell(&group["id"])).collect();
+        let checked = BTreeSet::from_iter(checks.iter().map(|check| cell(&check["group"])));
+        groups = all.iter().map(|group| cell(&group["id"])).filter(|group| !checked.contains(group)).collect();
     }
     if output.is_json() {
         output.json(&json!({ "checks": checks }))?;

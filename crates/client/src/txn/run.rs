@@ -77,7 +77,8 @@ impl Client {
         let waiting = || self.waiting(transaction.then.first().map(|(key, _)| key), demand, deadline);
         let admitted = shared.txn_admission.admit(&transaction, self.max_queue_wait(deadline), waiting).await;
         let admitted = admitted.ok_or_else(|| self.shed())?;
-        let mut lane = shared.lanes.open(waiting).await.ok_or_else(|| self.shed())?;
+        let anchor_group = transaction.anchor().and_then(|key| self.owner(key));
+        let mut lane = shared.lanes.open(anchor_group, waiting).await.ok_or_else(|| self.shed())?;
         let begun = Instant::now();
         let mut coordinator = {
             let routes = CachedRoutes(&shared.cache.view(), &shared.supporting_groups);

@@ -154,7 +154,8 @@ impl LocalNode for Node {
         let mut state = self.state();
         let group = state.owner(&position(&body)).group;
         state.requests.push(body.clone());
-        match (state.faults)(group, &body).filter(|_| body != ClientBody::Describe) {
+        match (state.faults)(group, &body).filter(|_| !matches!(body, ClientBody::Describe | ClientBody::Locate { .. }))
+        {
             None => state.serve(group, body, reply),
             Some(Fault::Hang) => state.unanswered.push(reply),
             Some(Fault::LoseReply) => {

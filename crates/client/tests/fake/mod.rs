@@ -458,7 +458,7 @@ impl Cluster {
                 self.states.lock().insert(id, NodeState::Draining);
                 Some(ReplyBody::Administered { json: r#"{"draining":true}"#.into() })
             }
-            ClientBody::Administer { request: AdminRequest::Status } => {
+            ClientBody::Administer { request: AdminRequest::Status | AdminRequest::GroupStatus { .. } } => {
                 let decisions = self.decisions.lock().get(&id).cloned().unwrap_or_else(|| "[]".into());
                 let told = self.extra_status.lock().get(&id).cloned().unwrap_or_default();
                 Some(ReplyBody::Administered { json: format!("{{\"min_size\":3,\"policy\":{decisions}{told}}}") })

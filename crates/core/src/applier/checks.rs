@@ -8,11 +8,15 @@ use crate::entry::Entry;
 use crate::group::{Quarantine, StateMachine, StateReader, TabletMap};
 use crate::store::{Read, Store, StoreError};
 use crate::types::{GroupId, ReplicaName};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The changes since the last [`Applier::take_check_work`].
 pub struct CheckWork<V> {
+    /// The groups whose latest check may have changed.
+    pub groups: BTreeSet<GroupId>,
+    /// True if a quarantine has been lifted.
+    pub ends_quarantine: bool,
     /// The states whose digests the I/O layer should compute and report. It may drop them instead.
     pub digests: BTreeMap<GroupId, StateReader<V>>,
     /// The checks that have put local data into quarantine. The I/O layer must stop serving that data.
@@ -21,7 +25,7 @@ pub struct CheckWork<V> {
 
 impl<V> Default for CheckWork<V> {
     fn default() -> Self {
-        Self { digests: BTreeMap::new(), verdicts: Vec::new() }
+        Self { groups: BTreeSet::new(), ends_quarantine: false, digests: BTreeMap::new(), verdicts: Vec::new() }
     }
 }
 
@@ -54,7 +58,7 @@ impl<V> Checks<V> {
         let mut voters = machine.state().configuration.voters();
         if self.quarantine.overlaps(machine.tablets()) && voters.all(|voter| voter.node == machine.name().node) {
             self.quarantine.remove(&machine.state().range);
-            self.work.get_or_insert_default();
+            self.work.get_or_insert_default().ends_quarantine = true;
         }
         self.quarantine.save(machine.store());
         let [CommandOutcome::Cut(_)] = outcomes else { return };
@@ -73,10 +77,12 @@ impl<V> Checks<V> {
                 let has_vote = state.configuration.is_voter(replica) && !self.quarantine.overlaps(machine.tablets());
                 work.digests.extend(has_vote.then(|| (state.group, machine.state_reader())));
                 let tablets = has_vote.then(|| machine.readable_tablets());
+                work.groups.insert(state.group);
                 self.latest.insert(state.group, LocalCheck { check, replica, tablets });
             }
             CheckStep::Report { group, slot, node, digest } => {
                 let Some(local) = self.latest.get_mut(&group).filter(|it| it.check.slot == slot) else { return };
+                work.groups.insert(group);
                 // The first report counts, so that a verdict never changes.
                 local.check.digests.entry(node).and_modify(|known| *known = known.or(Some(digest)));
                 let has_diverged = local.check.diverged().any(|node| node == local.replica.node);

@@ -82,7 +82,7 @@ impl<S: Store> Applier<S> {
     /// Applies a group's queued entries, then retries all stalled state machines until none makes progress.
     pub(super) fn drain_queues(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
         self.drain_queue(group, output)?;
-        loop {
+        while self.any_stalled {
             let before = output.inputs.len();
             let stalled = self.queues.iter().filter(|(_, queue)| queue.stalled.is_some());
             let stalled: Vec<GroupId> = stalled.map(|(group, _)| *group).collect();
@@ -91,9 +91,10 @@ impl<S: Store> Applier<S> {
                 self.drain_queue(group, output)?;
             }
             if output.inputs.len() == before {
-                return Ok(());
+                break;
             }
         }
+        Ok(())
     }
 
     fn drain_queue(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
@@ -120,11 +121,13 @@ impl<S: Store> Applier<S> {
             output.inputs.push(Input::Stalled { group, slot });
         }
         queue.stalled = next;
+        self.any_stalled |= next.is_some();
         Ok(())
     }
 
     /// Applies a group's queued entries until an entry has to wait for another state machine.
     fn run_queue(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
+        let recent_keys = self.limits.recent_keys_among(self.machines.len());
         loop {
             let (Some(queue), Some(machine)) = (self.queues.get_mut(&group), self.machines.get_mut(&group)) else {
                 return Ok(());
@@ -148,6 +151,7 @@ impl<S: Store> Applier<S> {
                 let run = &queue.entries.make_contiguous()[..independent];
                 // A cut command ends the store batch, so that a view pinned for it contains no later entry.
                 let cut = run.iter().position(|(_, entry)| entry.cut_command().is_some());
+                machine.set_recent_keys(recent_keys);
                 let result =
                     machine.apply(cut.or_bug(Bug::ViewAfterLaterEntries, || None).map_or(run, |at| &run[..=at]))?;
                 self.report_outcomes(group, result.outcomes, output);

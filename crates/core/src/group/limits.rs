@@ -51,6 +51,16 @@ pub struct Limits {
     pub snapshot_buffer: BufferLimits,
 }
 
+/// The number of recently written keys that all replicas of a node cache together, which takes about 30 MiB.
+const NODE_RECENT_KEYS: usize = 1 << 18;
+
+impl Limits {
+    /// Returns the limit `recent_keys` for each replica of a node that has `replicas` of them.
+    pub(crate) fn recent_keys_among(&self, replicas: usize) -> usize {
+        self.recent_keys.min(NODE_RECENT_KEYS / replicas.max(1))
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {

@@ -175,6 +175,11 @@ impl<S: Store> StateMachine<S> {
         }
     }
 
+    /// Sets the size of the cache of recent writes. The cache adapts after the next batches.
+    pub(crate) fn set_recent_keys(&mut self, keys: usize) {
+        self.limits.recent_keys = keys;
+    }
+
     /// Replaces the limits. All replicas must switch to the same limits at the same slot.
     #[must_use]
     pub fn with_limits(mut self, limits: Limits) -> Self {

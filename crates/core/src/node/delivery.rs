@@ -134,10 +134,8 @@ impl Node {
     /// state only, so they need not wait for an fsync.
     pub(super) fn loop_back(&mut self, now: Now, effects: &mut Effects) -> bool {
         let own = self.record.node;
-        let (back, out): (Vec<_>, Vec<_>) = std::mem::take(&mut effects.messages)
-            .into_iter()
-            .partition(|outgoing| outgoing.to == own && matches!(outgoing.message, PeerMessage::Group { .. }));
-        effects.messages = out;
+        let is_local = |out: &mut Outgoing| out.to == own && matches!(out.message, PeerMessage::Group { .. });
+        let back: Vec<Outgoing> = effects.messages.extract_if(.., is_local).collect();
         let any = !back.is_empty();
         for outgoing in back {
             self.on_message(now, own, outgoing.message, effects);

@@ -9,6 +9,7 @@ use crate::durable::{HardState, MAX_NONCES, NodeRecord, Recovered, RecoveredRepl
 use crate::effects::{ApplierTask, Effects};
 use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
+use crate::input::ApplyReport;
 use crate::ops::neighbour_probes::Probing;
 use crate::replica::Replica;
 use crate::rng::Rng;
@@ -68,6 +69,7 @@ impl Node {
             heartbeats: Heartbeats::default(),
             awaiting_apply: BTreeSet::new(),
             merged: BTreeSet::new(),
+            was_asked_to_recover: false,
             now,
             config,
         };
@@ -75,8 +77,10 @@ impl Node {
         node.tombstones = recovered.tombstones.into_iter().collect();
         let mut effects = Effects::default();
         node.recover_orphans(&recovered.replicas, &machines, &mut effects)?;
+        let reports: BTreeMap<_, _> = machines.live.iter().map(|(name, report)| (*name, report)).collect();
         for replica in recovered.replicas {
-            node.recover_replica(replica, &machines, &mut effects)?;
+            let report = reports.get(&replica.replica).copied().cloned();
+            node.recover_replica(replica, report, &machines, &mut effects)?;
         }
         node.settle_merged(now, None, &mut effects);
         // Persist the configured lease length now, so that granting a lease needs no further fsync.
@@ -98,7 +102,8 @@ impl Node {
         machines: &StateMachines,
         effects: &mut Effects,
     ) -> Result<(), RecoverError> {
-        let is_in_log = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
+        let logged: BTreeMap<_, _> = replicas.iter().map(|it| (it.replica.group, it.replica)).collect();
+        let is_in_log = |name: &ReplicaName| logged.contains_key(&name.group);
         for (name, report) in machines.live.iter().filter(|(name, _)| !is_in_log(name)) {
             // `may_host` is false for a founder that has not persisted its cluster id. Deleting that founder's state
             // machine is safe, because the founder creates the first group again when bootstrap completes.
@@ -108,16 +113,14 @@ impl Node {
                 let hard_state = HardState::default();
                 let created =
                     RecoveredReplica { replica: *name, inviter, hard_state, truncated: Slot(1), entries: Vec::new() };
-                self.recover_replica(created, machines, effects)?;
+                self.recover_replica(created, Some(report.clone()), machines, effects)?;
             } else {
                 effects.tasks.push(ApplierTask::Destroy { replica: *name });
             }
         }
         // Delete the data of earlier incarnations of the local replicas again, in case a crash undid the original
         // deletion.
-        let another = |name: &ReplicaName| {
-            replicas.iter().any(|replica| replica.replica.group == name.group && replica.replica != *name)
-        };
+        let another = |name: &ReplicaName| logged.get(&name.group).is_some_and(|logged| logged != name);
         let former = machines.live.iter().map(|(name, _)| *name).filter(another);
         effects.tasks.extend(former.map(|replica| ApplierTask::Destroy { replica }));
         let left = machines.merged.iter().map(|(name, _)| *name).filter(|name| !is_in_log(name));
@@ -128,11 +131,11 @@ impl Node {
     fn recover_replica(
         &mut self,
         recovered: RecoveredReplica,
+        report: Option<ApplyReport>,
         machines: &StateMachines,
         effects: &mut Effects,
     ) -> Result<(), RecoverError> {
         let name = recovered.replica;
-        let report = machines.live.iter().find(|(machine, _)| *machine == name).map(|(_, report)| report.clone());
         let merger = machines.merged.iter().find(|(machine, _)| *machine == name).map(|(_, merger)| *merger);
         let (level, known) = (report.as_ref().map(|report| report.feature_level), self.config.feature_level);
         if let Some(level) = level.filter(|level| *level > known) {

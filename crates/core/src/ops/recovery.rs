@@ -205,8 +205,8 @@ impl Replica {
     /// receiving group's replica on this node cannot finish its own recovery without it.
     fn reseal_for_target(&mut self, cx: &mut Context<'_>) {
         // A group with a leader has a majority, so it can decide the `TransferPrepare` entry without a recovery.
-        let no_recovery = cx.local_replicas.values().all(|target| target.state.recovery.is_none());
-        if no_recovery || !matches!(self.role, Role::Candidate(_)) {
+        let no_recovery = || cx.local_replicas.values().all(|target| target.state.recovery.is_none());
+        if !cx.was_asked_to_recover || !matches!(self.role, Role::Candidate(_)) || no_recovery() {
             return;
         }
         let Some(Awaited::Seal(prepare, _)) = self.state.awaited_by_target(cx) else { return };

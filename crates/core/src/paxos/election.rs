@@ -467,10 +467,10 @@ impl Leading<'_> {
 
 impl ReplicaState {
     /// Returns the time that a candidate waits for replies. It doubles with each failed election, to allow for slow
-    /// disks and networks.
+    /// disks and networks. A node with many replicas starts at twice the time, because its groups campaign together.
     fn candidate_timeout(&self, cx: &Context<'_>) -> Duration {
         let doubled = self.failed_elections.saturating_sub(1).or_bug(Bug::NoElectionBackoff, || 0);
-        cx.config.candidate_timeout * (1 << doubled.min(MAX_BACKOFF_DOUBLINGS))
+        cx.config.candidate_timeout * (1 << doubled.clamp(cx.has_many_replicas().into(), MAX_BACKOFF_DOUBLINGS))
     }
 
     /// Returns the time after which a leader without replies from a quorum steps down. It doubles with each ballot that

@@ -235,7 +235,7 @@ impl Leader {
     /// Records a member's reply to the message with the given send time, and any lease that the reply grants.
     pub(crate) fn record_reply(&mut self, from: NodeId, sent_at: Instant, lease_nanos: u64, cx: &Context<'_>) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.replied_at = cx.now.instant;
+        (peer.replied_at, peer.backoff_until) = (cx.now.instant, Instant(0));
         if sent_at <= self.lease_after {
             return;
         }

@@ -11,6 +11,7 @@ use crate::rng::Rng;
 use crate::time::Now;
 use crate::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, WriteId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The minimum size of a replica's cache of applied entries, in bytes, however many replicas share the node.
 const MIN_LOG_CACHE_BYTES: usize = 64 << 10;
@@ -53,6 +54,8 @@ pub(crate) struct Context<'a> {
     pub(crate) probing: &'a mut Probing,
     /// The node's state for coalesced heartbeats.
     pub(crate) heartbeats: &'a mut Heartbeats,
+    /// While this is false, no local replica is in an unsafe recovery, so timers need not look for one.
+    pub(crate) was_asked_to_recover: bool,
 }
 
 impl Context<'_> {
@@ -60,6 +63,18 @@ impl Context<'_> {
     pub(crate) fn write(&mut self, write: Write) -> WriteId {
         self.effects.writes.push(write);
         self.write
+    }
+
+    /// See [`Config::many_replicas`].
+    pub(crate) fn has_many_replicas(&self) -> bool {
+        self.local_replicas.len() + 1 >= self.config.many_replicas
+    }
+
+    /// Returns the interval of the heartbeats that a group sends itself, while no node heartbeat covers it. With many
+    /// replicas the interval doubles, as far as three heartbeats still fit into an election timeout and a lease.
+    pub(crate) fn group_heartbeat(&self) -> Duration {
+        let Config { heartbeat, election_min, lease, .. } = *self.config;
+        if self.has_many_replicas() { (election_min.min(lease) / 3).clamp(heartbeat, heartbeat * 2) } else { heartbeat }
     }
 
     /// Returns one replica's share of the node's cache of applied entries, in bytes.

@@ -12,7 +12,12 @@ impl Worker {
         for (group, check) in &work.verdicts {
             self.begin_quarantine(&crate::checks::describe(*group, check).to_string());
         }
-        self.publish();
+        // A quarantine covers tablets, which several groups can share.
+        if work.ends_quarantine || !work.verdicts.is_empty() {
+            self.publish();
+        } else {
+            self.publish_groups(work.groups);
+        }
         self.serving.check_history.update(&self.serving.groups.load());
         work.digests.into_values().for_each(|reader| self.serving.checks.push_digest(reader));
     }

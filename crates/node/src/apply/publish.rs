@@ -9,6 +9,7 @@ use scatter_core::group::read_gate::ReadGate;
 use scatter_core::input::ApplyReport;
 use scatter_core::ops::Pending;
 use scatter_core::types::{GroupId, RangeVersion};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -18,13 +19,16 @@ impl Worker {
     ///
     /// This order ensures that a read on another thread cannot contradict a result that was already reported.
     pub(super) fn publish_results(&mut self, mut done: ApplyOutput, results: &mut JobResults) {
-        let changed =
-            done.inputs.iter().filter_map(machine_report).any(|(group, report)| self.is_view_outdated(group, report));
+        let reports = done.inputs.iter().filter_map(machine_report);
+        let outdated = reports.filter(|(group, report)| self.is_view_outdated(*group, report));
+        let outdated: BTreeSet<GroupId> = outdated.map(|(group, _)| group).collect();
         self.track_operations(&done.inputs);
         self.track_checks();
         self.track_quarantines(&done.inputs);
-        if changed || !done.moved.is_empty() {
+        if !done.moved.is_empty() {
             self.publish();
+        } else if !outdated.is_empty() {
+            self.publish_groups(outdated);
         }
         for group in &done.moved {
             self.applier.on_tablets_published(*group);
@@ -51,9 +55,17 @@ impl Worker {
 
     /// Publishes a new table of the local replicas for other threads.
     pub(super) fn publish(&mut self) {
-        let groups: Vec<GroupId> = self.applier.applied_slots().into_iter().map(|(group, _)| group).collect();
-        let mut table = Vec::new();
-        for group in groups.into_iter().filter(|group| !self.applier.is_left_behind(*group)) {
+        let published = self.serving.groups.load_full();
+        let current = self.applier.applied_slots().into_iter().map(|(group, _)| group);
+        self.publish_groups(current.chain(published.iter().map(|replica| replica.group)).collect());
+        self.stats.retain(|group, _| self.applier.state(*group).is_some());
+    }
+
+    /// Publishes a table in which only the views of `groups` are new.
+    pub(super) fn publish_groups(&mut self, groups: BTreeSet<GroupId>) {
+        let published = self.serving.groups.load_full();
+        let mut table = Vec::from_iter(published.iter().filter(|replica| !groups.contains(&replica.group)).cloned());
+        for &group in groups.iter().filter(|group| !self.applier.is_left_behind(**group)) {
             let (Some(machine), Some(tablets)) = (self.applier.machine(group), self.applier.readable_tablets(group))
             else {
                 continue;
@@ -92,8 +104,6 @@ impl Worker {
             }));
         }
         self.serving.groups.store(Arc::new(ReplicaTable::new(table)));
-        self.stats.retain(|group, _| self.applier.state(*group).is_some());
-        let groups: Vec<GroupId> = self.stats.keys().copied().collect();
         groups.into_iter().for_each(|group| self.refresh_stats(group));
     }
 

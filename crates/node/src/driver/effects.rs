@@ -7,7 +7,10 @@ use crate::serving::Leadership;
 use scatter_core::durable::Write;
 use scatter_core::effects::{Apply, Outgoing};
 use scatter_wire::{Channel, Frame};
-use std::sync::Arc;
+
+/// The number of messages after which the driver writes to the sockets. One iteration can produce several messages for
+/// each group, which would overflow the queue of a healthy peer.
+const MAX_UNFLUSHED_MESSAGES: usize = 1024;
 
 impl Driver {
     /// Makes the core turn its buffered inputs into log entries and messages, and executes the resulting effects.
@@ -75,7 +78,7 @@ impl Driver {
         if messages.is_empty() {
             return;
         }
-        for mut out in messages {
+        for (count, mut out) in (1_usize..).zip(messages) {
             if let Some(address) = out.address {
                 transport.suggest_address(out.to, address);
             }
@@ -85,6 +88,9 @@ impl Driver {
                 None => Frame::encode(&out.message),
             };
             transport.queue(out.to, channel, frame);
+            if count.is_multiple_of(MAX_UNFLUSHED_MESSAGES) {
+                transport.flush();
+            }
         }
         transport.flush();
     }
@@ -130,11 +136,12 @@ impl Driver {
     /// and must reach that thread before the replica's first entries do.
     fn attach_read_gates(&mut self) {
         self.changed = self.node.take_changed();
-        for group in self.changed.clone() {
+        let mut gates = Vec::new();
+        for &group in &self.changed {
             match self.node.read_gate(group) {
                 Some(gate) => {
                     if self.attached.insert(group) {
-                        self.push_job(Job::Attach(group, gate));
+                        gates.push((group, gate));
                     }
                 }
                 None => {
@@ -142,21 +149,30 @@ impl Driver {
                 }
             }
         }
+        if !gates.is_empty() {
+            self.push_job(Job::Attach(gates));
+        }
     }
 
     /// Publishes leader changes to other threads.
     fn publish_leadership(&mut self) {
-        let mut changed = false;
+        let own = self.node.id();
+        let leads = |leadership: Option<Leadership>| leadership.is_some_and(|it| it.leader == Some(own));
         for group in std::mem::take(&mut self.changed) {
-            let Some((leader, ballot)) = self.node.leadership(group) else {
-                changed |= self.leadership.remove(&group).is_some();
-                continue;
+            let found = self.node.leadership(group).map(|(leader, ballot)| Leadership { leader, ballot });
+            let known = match found {
+                Some(found) => self.leadership.insert(group, found),
+                None => self.leadership.remove(&group),
             };
-            let found = Leadership { leader, ballot };
-            let known = self.leadership.get(&group);
-            if known == Some(&found) {
+            if known == found {
                 continue;
             }
+            self.serving.leadership.set(group, found);
+            self.is_view_outdated = true;
+            if leads(known) && !leads(found) {
+                self.apply.push(Job::Deposed(group));
+            }
+            let Some(Leadership { leader, ballot }) = found else { continue };
             if known.is_some_and(|known| known.ballot < ballot) {
                 self.serving.counts.on_ballot();
             }
@@ -164,17 +180,8 @@ impl Driver {
                 self.leader_changes += 1;
                 tracing::info!(%group, leader = ?leader.map(|node| node.to_string()), %ballot, "leader");
             }
-            self.leadership.insert(group, found);
-            changed = true;
         }
-        if changed {
-            let before = self.serving.leadership.swap(Arc::new(self.leadership.clone()));
-            let own = self.node.id();
-            let led = before.iter().filter(|(_, known)| known.leader == Some(own)).map(|(group, _)| *group);
-            for group in led.filter(|group| !self.serving.leads(own, *group)) {
-                self.apply.push(Job::Deposed(group));
-            }
-            // The status must not show an outdated leader.
+        if self.view_deadline().is_some_and(|at| at <= crate::clock::instant()) {
             self.publish_view();
         }
     }

@@ -81,7 +81,7 @@ impl Driver {
 
     pub(super) fn read_log(&self, read: scatter_core::effects::LogRead) {
         let (reader, inbox) = (self.log_reader.clone(), self.inbox.clone());
-        tokio::task::spawn_blocking(move || {
+        let read_entries = move || {
             let entries = match reader.read(read.group, read.first, read.bytes) {
                 Ok(found) => found
                     .into_iter()
@@ -95,6 +95,11 @@ impl Driver {
                 }
             };
             inbox.push(Event::Input(Input::LogRead { group: read.group, to: read.to, first: read.first, entries }));
+        };
+        let permit = self.log_reads.clone().acquire_owned();
+        tokio::spawn(async move {
+            let _permit = permit.await;
+            drop(tokio::task::spawn_blocking(read_entries).await);
         });
     }
 

@@ -53,6 +53,7 @@ pub(super) struct LeadershipTransfer {
 impl Driver {
     pub(super) fn begin_stopping(&mut self, phase: Phase) {
         self.phase = self.phase.max(phase);
+        self.next_transfer_scan = Instant(0);
         self.adapt_intake();
     }
 
@@ -95,7 +96,11 @@ impl Driver {
     /// A transfer can fail because the group is busy, or because the transferee has just restarted and may not vote
     /// yet. This node then remains or becomes leader, and a later call retries.
     pub(super) fn transfer_leaderships(&mut self) {
-        self.transfer_leaderships_if(|_, _| true);
+        let now = crate::clock::instant();
+        if now >= self.next_transfer_scan {
+            self.next_transfer_scan = now.after(self.scan_interval());
+            self.transfer_leaderships_if(|_, _| true);
+        }
     }
 
     fn transfer_leaderships_if(&mut self, suits: impl Fn(&Self, NodeId) -> bool) {
@@ -129,7 +134,16 @@ impl Driver {
     ///
     /// Stepping down is not enough, because this node steps down before it sends the message that tells the transferee
     /// to take over. A higher ballot shows that an election has taken place, so the process can exit.
-    pub(super) fn transfers_completed(&self) -> bool {
+    pub(super) fn transfers_completed(&mut self) -> bool {
+        if !self.have_other_leaders() {
+            return false;
+        }
+        // The node may have won an election since the last scan.
+        self.transfer_leaderships_if(|_, _| true);
+        self.have_other_leaders()
+    }
+
+    fn have_other_leaders(&self) -> bool {
         self.transfers.iter().all(|(group, led)| match self.node.leadership(*group) {
             Some((leader, ballot)) => leader.is_some_and(|leader| leader != self.node.id()) && ballot > led.ballot,
             None => true,

@@ -24,6 +24,11 @@ const REPLICAS_PER_INTERVAL: usize = 512;
 /// The maximum refresh interval, as a multiple of [`VIEW_INTERVAL`].
 const MAX_INTERVAL_FACTOR: u32 = 8;
 
+/// The interval between scans of all replicas that events trigger grows by [`SCAN_INTERVAL_STEP`] per this many
+/// replicas. A node with fewer replicas scans at once.
+const REPLICAS_PER_SCAN_STEP: usize = 32;
+const SCAN_INTERVAL_STEP: Duration = Duration::from_millis(8);
+
 /// How long a problem must last before it is logged. This is longer than a normal cluster startup.
 const FIRST_WARNING_DELAY: Duration = Duration::from_secs(3);
 
@@ -110,6 +115,18 @@ impl Driver {
         self.announce_revision(&view.replicas);
         self.publish_gossip(&view);
         self.serving.view.store(Arc::new(view));
+        (self.is_view_outdated, self.view_published_at) = (false, crate::clock::instant());
+    }
+
+    /// Returns the minimum interval between two scans of all replicas. It is proportional to their cost, so that scans
+    /// take a bounded share of the time while hundreds of leaders change.
+    pub(super) fn scan_interval(&self) -> Duration {
+        SCAN_INTERVAL_STEP * u32::try_from(self.leadership.len() / REPLICAS_PER_SCAN_STEP).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the time at which a view with outdated leaders is replaced.
+    pub(super) fn view_deadline(&self) -> Option<Instant> {
+        self.is_view_outdated.then(|| self.view_published_at.after(self.scan_interval()))
     }
 
     /// Tells the clients the highest revision of the local replicas that other groups would also accept in a write.

@@ -63,11 +63,11 @@ struct Scrape {
 
 impl Scrape {
     fn at(serving: &ServingState, inbox: usize) -> Self {
-        let (groups, leadership) = (serving.groups.load_full(), serving.leadership.load());
-        let is_led = |group| leadership.get(group).is_some_and(|found| found.leader.is_some());
+        let groups = serving.groups.load_full();
+        let is_led = |group| serving.leadership.leader(group).is_some();
         Self {
             view: serving.view.load_full(),
-            with_leader: groups.iter().filter(|replica| is_led(&replica.group)).count(),
+            with_leader: groups.iter().filter(|replica| is_led(replica.group)).count(),
             groups,
             jobs: serving.counts.jobs(),
             waiters: serving.counts.waiters(),

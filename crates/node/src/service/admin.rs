@@ -31,10 +31,8 @@ struct RangeTransferRequest {
 impl NodeService {
     pub(super) fn administer(&self, request: AdminRequest, waiter: Waiter) {
         match request {
-            AdminRequest::Status => {
-                let json = crate::status::status(&self.serving, &self.identity).to_string();
-                waiter.answer(ReplyBody::Administered { json });
-            }
+            AdminRequest::Status => self.report_status(waiter),
+            AdminRequest::GroupStatus { group } => waiter.answer(self.status(Some(group))),
             AdminRequest::ChangeMembers { group, add, remove, version, dry_run } => {
                 match admin_plans::check_configuration(&self.serving, self.identity.node, group, version) {
                     Err(refused) => waiter.answer(refused),

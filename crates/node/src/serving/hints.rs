@@ -1,15 +1,13 @@
 //! Routing hints: the descriptors that a node returns when a client looks for the owner of a position.
 
-use super::{ReplicaTable, ReplicaView, ServingState, descriptor};
+use super::{ReplicaTable, ReplicaView, ServingState};
 use scatter_core::group::{Descriptor, Member};
 use scatter_core::ring::Position;
-use scatter_core::ring::routing::{around, best_hints, newest_per_group};
+use scatter_core::ring::routing::{MAX_DESCRIBED_ROUTES, around, best_hints, newest_per_group};
 use scatter_core::types::GroupId;
 use scatter_wire::{Refusal, ReplyBody};
+use std::borrow::Cow;
 use std::sync::Arc;
-
-/// The maximum number of routes in the cluster description sent to a new client.
-const MAX_DESCRIBED_ROUTES: usize = 4096;
 
 impl ReplicaTable {
     /// Returns the replicas whose range contains `position`, and the nearest replicas on either side.
@@ -29,9 +27,26 @@ impl ServingState {
     /// Returns the descriptors of the hosted groups, their neighbours and the groups in the routing table.
     #[must_use]
     pub fn known_descriptors(&self) -> Vec<Descriptor> {
-        let mut found = self.with_neighbours(self.groups.load().iter());
-        found.extend(self.routes.read().routes().take(MAX_DESCRIBED_ROUTES).map(|route| Descriptor::clone(route)));
-        self.without_former_addresses(newest_per_group(found))
+        // The driver needs the routing table's lock, so the descriptors are copied after its release.
+        let routes = Vec::from_iter(self.routes.read().routes().take(MAX_DESCRIBED_ROUTES).cloned());
+        let hosted = self.with_neighbours(self.groups.load().iter()).into_iter().map(Cow::Owned);
+        let newest = newest_per_group(hosted.chain(routes.iter().map(|route| Cow::Borrowed(&**route))));
+        self.without_former_addresses(newest.into_iter().map(Cow::into_owned).collect())
+    }
+
+    /// Returns about the length of [`Self::known_descriptors`].
+    pub(crate) fn known_groups(&self) -> usize {
+        self.routes.read().len().min(MAX_DESCRIBED_ROUTES).max(self.groups.load().iter().len())
+    }
+
+    /// Returns the descriptor of the local replica whose range starts at `position`, if the routing table confirms that
+    /// the replica is current. A leader search asks for that position, and needs no other group.
+    pub(crate) fn hint_starting_at(&self, position: &Position) -> Option<Descriptor> {
+        let groups = self.groups.load();
+        let own = self.hint_of(groups.owner_at(position).filter(|replica| replica.range.start == *position)?);
+        let version = |it: &Descriptor| (it.group, it.range_version, it.configuration.version);
+        let routes = self.routes.read();
+        routes.owner(position).is_some_and(|it| version(it) == version(&own) && it.ballot <= own.ballot).then_some(own)
     }
 
     /// Returns the likely owners of `position`, most likely first.
@@ -84,9 +99,8 @@ impl ServingState {
 
     /// Returns the descriptors of `groups` and their neighbours, possibly with duplicates.
     fn with_neighbours<'a>(&self, groups: impl Iterator<Item = &'a Arc<ReplicaView>>) -> Vec<Descriptor> {
-        let leadership = self.leadership.load();
         let described = groups.flat_map(|replica| {
-            let own = descriptor(replica, leadership.get(&replica.group));
+            let own = self.descriptor(replica);
             [own, replica.links.predecessor.descriptor(), replica.links.successor.descriptor()]
         });
         described.collect()

@@ -21,6 +21,10 @@ const LONGEST_AT_PERMILLE: u32 = 1000;
 /// divided by the number of cores, so that the fixed cost of batches takes the same share of the CPU on every node.
 const LINGERS_PER_CORE: u32 = 4;
 
+/// The CPU limit counts up to this value. All requests on the peer port pass through one thread, so further cores do
+/// not help with the fixed cost of batches.
+const MAX_USABLE_MILLICORES: u32 = 2000;
+
 /// The upper limit of the batching interval. It is well below the client's default attempt timeout, so the delay causes
 /// no retries.
 const MAX_INTERVAL: Duration = Duration::from_millis(40);
@@ -55,7 +59,8 @@ impl Pressure {
         if self.peak_requests < MIN_OPEN_REQUESTS {
             return Duration::ZERO;
         }
-        let longest = (linger * LINGERS_PER_CORE * 1000 / self.cpu_millicores.max(1)).min(MAX_INTERVAL);
+        let longest =
+            (linger * LINGERS_PER_CORE * 1000 / self.cpu_millicores.clamp(1, MAX_USABLE_MILLICORES)).min(MAX_INTERVAL);
         let above = self.cpu_permille.clamp(GROWS_FROM_PERMILLE, LONGEST_AT_PERMILLE) - GROWS_FROM_PERMILLE;
         let by_load = longest * above / (LONGEST_AT_PERMILLE - GROWS_FROM_PERMILLE);
         let is_crowded = self.led_groups >= MANY_GROUPS && self.cpu_wait_permille >= CONTENDED_PERMILLE;
@@ -110,7 +115,7 @@ mod tests {
     fn the_interval_grows_with_the_load_and_shrinks_with_the_cpu_limit() {
         let millis = |pressure: Pressure| pressure.interval(LINGER).as_millis();
         assert_eq!([700, 850, 1000, 1300].map(|cpu_permille| millis(Pressure { cpu_permille, ..FULL })), [0, 2, 4, 4]);
-        assert_eq!([10, 200, 8000].map(|cpu_millicores| millis(Pressure { cpu_millicores, ..FULL })), [40, 20, 0]);
+        assert_eq!([10, 200, 8000].map(|cpu_millicores| millis(Pressure { cpu_millicores, ..FULL })), [40, 20, 2]);
         assert_eq!(FULL.interval(Duration::ZERO), Duration::ZERO);
     }
 

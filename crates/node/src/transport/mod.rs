@@ -134,7 +134,7 @@ impl Default for TransportConfig {
             max_backoff: Duration::from_secs(1),
             reconnect_for: Duration::from_secs(5),
             control_queue: QueueLimits { frames: 4096, bytes: 64 << 20 },
-            bulk_queue: QueueLimits { frames: 64, bytes: 8 << 20 },
+            bulk_queue: QueueLimits { frames: 4096, bytes: 8 << 20 },
             max_connections: 4096,
             max_clients: 3072,
             max_client_requests: 10_240,

@@ -31,6 +31,10 @@ const WINDOW_BYTES: usize = 2 << 20;
 /// The maximum number of reads that wait for the window of large values.
 const MAX_LARGE_WAITERS: usize = 2048;
 
+/// The maximum number of requests for a description that one connection has in flight. They may wait, and must not use
+/// up the connection's limit on all requests.
+const MAX_DESCRIPTIONS: usize = 2048;
+
 /// The node stops reading a client's requests once the unsent replies to that client exceed this many bytes. The limit
 /// is larger than the flow control windows for medium and large values together, so such values alone never reach it.
 const REPLY_BYTES_PAUSE: usize = 2 * WINDOW_BYTES + (1 << 20);
@@ -117,6 +121,11 @@ impl Responder {
         self.reserved.is_some()
     }
 
+    /// Returns the lock for which the connection's requests for large descriptions queue.
+    pub(crate) fn description_turn(&self) -> Option<Arc<tokio::sync::Mutex<()>>> {
+        self.client.as_ref().map(|client| client.description_turn.clone())
+    }
+
     /// Releases the reservation, if any.
     pub fn release(&mut self) {
         self.reserved = None;
@@ -173,6 +182,9 @@ pub(super) struct Client {
     /// Lets only one poll at a time queue for each window. One change can wake thousands of polls, and reads must not
     /// wait behind all of them.
     watch_turns: [Semaphore; 2],
+    /// See [`MAX_DESCRIPTIONS`].
+    descriptions: Arc<Semaphore>,
+    description_turn: Arc<tokio::sync::Mutex<()>>,
     /// The first of the connection's 256 flows.
     first_flow: u64,
     /// The wire version of the connection.
@@ -222,6 +234,8 @@ impl Client {
             waits: Arc::new(Semaphore::new(scatter_core::serving::MAX_WAITERS / 2)),
             watches: Arc::new(Semaphore::new(crate::service::MAX_WATCH_POLLS / 2)),
             watch_turns: [1; 2].map(Semaphore::new),
+            descriptions: Arc::new(Semaphore::new(MAX_DESCRIPTIONS)),
+            description_turn: Arc::default(),
             first_flow: rand::random::<u64>() << u8::BITS,
             version,
             max_reply_bytes: config.max_client_reply_bytes,
@@ -377,8 +391,8 @@ impl Client {
         self.windows[window_index(value_bytes)].clone()
     }
 
-    /// Acquires a permit from the connection's quota if the request is a scan or a long poll. Keeps the caller if the
-    /// request needs a later check.
+    /// Acquires a permit from the connection's quota if the request is a scan, a long poll or `Describe`. Keeps the
+    /// caller if the request needs a later check.
     fn acquire_quota(
         &self,
         body: &ClientBody,
@@ -394,6 +408,7 @@ impl Client {
             ClientBody::Txn { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
                 responder.caller = Some(caller.clone());
             }
+            ClientBody::Describe => responder.reserved = Some(self.descriptions.clone().try_acquire_owned()?),
             ClientBody::Wait { .. } => responder.reserved = Some(self.waits.clone().try_acquire_owned()?),
             ClientBody::Watch { poll } => {
                 let permit = self.watches.clone().try_acquire_many_owned(poll_weight(poll))?;

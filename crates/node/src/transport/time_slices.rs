@@ -1,7 +1,8 @@
 //! Bounds the time for which client connections occupy the consensus thread.
 //!
 //! All client connections share one time slice. Once the slice is used up, they queue in order of arrival. The driver
-//! and the connections to other nodes then run before the next slice begins.
+//! and the connections to other nodes then run before the next slice begins. If they take long, as during the
+//! elections of many groups, the next slice is longer too, so that clients are not starved.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -11,10 +12,15 @@ use tokio::sync::Mutex;
 /// interval, but long enough for about a thousand small requests.
 const SLICE: Duration = Duration::from_millis(2);
 
+/// The maximum extension of a slice. It keeps the slice well below the heartbeat interval.
+const MAX_EXTENSION: Duration = Duration::from_millis(8);
+
 /// The time slice of all client connections.
 #[derive(Debug, Default)]
 pub(super) struct TimeSlices {
     spent: Cell<Duration>,
+    /// The time by which the current slice exceeds [`SLICE`].
+    extension: Cell<Duration>,
     queue: Mutex<()>,
 }
 
@@ -26,12 +32,18 @@ pub(super) struct Turn<'a> {
 }
 
 impl TimeSlices {
+    fn length(&self) -> Duration {
+        SLICE + self.extension.get()
+    }
+
     /// Waits until a slice has time left.
     pub(super) async fn next(&self) -> Turn<'_> {
-        if self.spent.get() >= SLICE {
+        if self.spent.get() >= self.length() {
             let _first_in_queue = self.queue.lock().await;
-            if self.spent.get() >= SLICE {
+            if self.spent.get() >= self.length() {
+                let yielded_at = tokio::time::Instant::now();
                 tokio::task::yield_now().await;
+                self.extension.set((yielded_at.elapsed() / 2).saturating_sub(SLICE).min(MAX_EXTENSION));
                 self.spent.set(Duration::ZERO);
             }
         }
@@ -42,7 +54,7 @@ impl TimeSlices {
 impl Turn<'_> {
     /// Returns true if the connection must stop and wait for another turn.
     pub(super) fn is_over(&self) -> bool {
-        self.begun.elapsed() >= SLICE
+        self.begun.elapsed() >= self.time_slices.length()
     }
 }
 
@@ -58,7 +70,20 @@ mod tests {
     use futures::FutureExt as _;
     use std::cell::RefCell;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
+    async fn a_slice_lasts_half_as_long_as_the_other_tasks_within_limits() {
+        let time_slices = TimeSlices::default();
+        for (others_ms, slice_ms) in [(12, 6), (500, 10), (3, 2)] {
+            time_slices.spent.set(time_slices.length());
+            let mut turn = std::pin::pin!(time_slices.next());
+            assert!((&mut turn).now_or_never().is_none());
+            tokio::time::advance(Duration::from_millis(others_ms)).await;
+            turn.await;
+            assert_eq!(time_slices.length(), Duration::from_millis(slice_ms));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn busy_connections_alternate_and_yield_after_each_slice() {
         let (time_slices, order) = (&TimeSlices::default(), &RefCell::new(Vec::new()));
         let connection = async |number| {

@@ -35,6 +35,9 @@ use super::Position;
 /// The maximum number of groups in a node's routing table.
 pub const MAX_NODE_ROUTES: usize = 1 << 14;
 
+/// The maximum number of routes from a node's routing table in the node's description.
+pub const MAX_DESCRIBED_ROUTES: usize = 4096;
+
 /// The maximum number of groups in a client's ring cache.
 pub const MAX_CLIENT_ROUTES: usize = 1 << 16;
 

@@ -252,6 +252,14 @@ pub enum InvalidTransaction {
 }
 
 impl Transaction {
+    /// Returns the last key in ring order. Its group decides the transaction, and records the outcome.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn anchor(&self) -> Option<&Key> {
+        let actions = self.then.iter().chain(&self.otherwise).map(|(key, _)| key);
+        self.conditions.iter().map(|(key, _)| key).chain(actions).max_by(|a, b| a.ring_cmp(b))
+    }
+
     /// Returns the operations of a branch.
     #[must_use]
     pub fn branch(&self, branch: Branch) -> &[(Key, Action)] {

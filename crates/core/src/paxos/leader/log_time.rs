@@ -124,7 +124,7 @@ impl Leading<'_> {
     /// Returns the heartbeat interval. The leader's timer also drives the ticks of sessions, which must not be late.
     pub(super) fn heartbeat_interval(&self, cx: &Context<'_>) -> Duration {
         let has_sessions = self.state.report.as_ref().is_some_and(|report| report.session_deadline.is_some());
-        if has_sessions { cx.config.heartbeat.min(grace::TICK) } else { cx.config.heartbeat }
+        if has_sessions { cx.config.heartbeat.min(grace::TICK) } else { cx.group_heartbeat() }
     }
 
     /// Records the elapsed time for a member that has restarted. That member does not know when the last entry was

@@ -27,6 +27,8 @@ pub(crate) struct Peer {
     /// The time until which the leader omits this group's heartbeats to the member, because one heartbeat between the
     /// two nodes covers many groups ([`crate::heartbeats`]).
     pub(crate) coalesced_until: Instant,
+    /// The time until which the leader omits heartbeats because the member is silent. A reply ends the backoff.
+    pub(crate) backoff_until: Instant,
     pub(crate) replied_at: Instant,
     /// The time of the last [`crate::Input::PeerDown`] for the member. A later reply refutes that hint.
     pub(in crate::paxos) down_at: Option<Instant>,
@@ -82,6 +84,7 @@ impl Peer {
             echoed: Instant(0),
             granted_until: Instant(0),
             coalesced_until: Instant(0),
+            backoff_until: Instant(0),
             replied_at: now,
             down_at: None,
             wrote_at: None,

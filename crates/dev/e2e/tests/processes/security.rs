@@ -9,6 +9,7 @@ mod disclosure;
 mod files;
 mod kubernetes;
 mod logging;
+mod many_groups;
 mod peer_port;
 mod rotation;
 

@@ -54,7 +54,7 @@ impl Fixture {
 
     pub(super) fn set_leader(&self, leader: NodeId) {
         let leadership = Leadership { leader: Some(leader), ballot: Ballot::ZERO };
-        self.worker.serving.leadership.store(Arc::new([(TARGET, leadership)].into()));
+        self.worker.serving.leadership.set(TARGET, Some(leadership));
     }
 
     fn resolution(&self) -> Bytes {

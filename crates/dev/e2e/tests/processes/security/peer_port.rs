@@ -32,11 +32,11 @@ use std::time::{Duration, SystemTime};
 const ATTEMPT: TxnId = TxnId { client_id: ClientId(1), lane: 0, sequence: 1, revision: Version(0) };
 const SESSION: SessionId = SessionId { nonce: 1, created: Version(1) };
 
-fn dialler(security: &Security, stem: &str) -> Dialler {
+pub(super) fn dialler(security: &Security, stem: &str) -> Dialler {
     Dialler::default().with_tls(tls(security, stem))
 }
 
-fn tls(security: &Security, stem: &str) -> Tls {
+pub(super) fn tls(security: &Security, stem: &str) -> Tls {
     let [certificate, key] = ["pem", "key"].map(|end| security.path(&format!("{stem}.{end}")));
     let settings = TlsSettings {
         peers: Mode::Require,
