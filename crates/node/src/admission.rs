@@ -7,7 +7,7 @@
 use crate::events::Waiter;
 use crate::service::NodeService;
 use parking_lot::Mutex;
-use scatter_core::admission::{Controller, Demand, Priority, Request, Resource, Ticket, WindowLimits};
+use scatter_core::admission::{Controller, Demand, Priority, Request, Resource, Statistics, Ticket, WindowLimits};
 use scatter_core::types::GroupId;
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
@@ -100,6 +100,11 @@ impl Admission {
     /// Returns the name of each queue, and the number of requests that it has refused.
     pub(crate) fn refused(&self) -> impl Iterator<Item = (&'static str, u64)> {
         QUEUES.into_iter().zip(self.queues.iter().map(|queue| queue.refused.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the name and the measurements of each queue.
+    pub(crate) fn statistics(&self) -> impl Iterator<Item = (&'static str, Statistics)> {
+        QUEUES.into_iter().zip(self.queues.iter().map(|queue| queue.controller.lock().statistics()))
     }
 
     /// Returns the total time in which requests have waited for each resource. Bulk requests wait by design.

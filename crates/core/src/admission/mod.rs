@@ -37,11 +37,25 @@ pub struct Request {
     pub timeout: Duration,
 }
 
+/// The measurements of a [`Controller`].
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Statistics {
+    /// The window's current limit on the cost of the requests in progress.
+    pub limit: f64,
+    /// The number of requests that started after waiting in the queue.
+    pub delayed: u64,
+    /// The total time that these requests waited.
+    pub waited: Duration,
+}
+
 /// The admission control of one resource.
 #[derive(Debug)]
 pub struct Controller<T> {
     window: Window,
-    queue: FairQueue<(Request, T)>,
+    /// The waiting requests, each with its time of arrival.
+    queue: FairQueue<(Request, Instant, T)>,
+    delayed: u64,
+    waited: Duration,
     /// The result of [`Self::time_full`], and the time of its last update.
     time_full: (Duration, Instant),
 }
@@ -50,7 +64,8 @@ impl<T> Controller<T> {
     /// Creates a controller whose queue holds up to `queue_bytes` of requests.
     #[must_use]
     pub fn new(limits: WindowLimits, queue_bytes: usize) -> Self {
-        Self { window: Window::new(limits), queue: FairQueue::new(queue_bytes), time_full: Default::default() }
+        let (delayed, waited, time_full) = Default::default();
+        Self { window: Window::new(limits), queue: FairQueue::new(queue_bytes), delayed, waited, time_full }
     }
 
     /// Starts a request, unless it has to wait. Pass the ticket to [`Self::finish`].
@@ -67,21 +82,23 @@ impl<T> Controller<T> {
         // A write that starts shortly before its deadline would end with an unknown outcome.
         let max_wait = timeout.saturating_sub(self.window.expected_latency().max(timeout / 4));
         let waiting = Waiting { flow: (sender, group), demand, size: REQUEST_BYTES + demand.bytes, max_wait };
-        self.queue.push(now, waiting, (request, item)).map_err(|(_, item)| item)
+        self.queue.push(now, waiting, (request, now, item)).map_err(|(.., item)| item)
     }
 
     /// Passes the items that have waited too long to `refuse`, and returns the next item that may start.
     pub fn next(&mut self, now: Instant, mut refuse: impl FnMut(T)) -> Option<(Ticket, T)> {
         self.time_full(now);
-        self.queue.expire(now, |(_, item)| refuse(item));
-        let (_, (request, item)) = if self.window.opens_at() <= now {
+        self.queue.expire(now, |(.., item)| refuse(item));
+        let (_, (request, arrived, item)) = if self.window.opens_at() <= now {
             self.queue.pop(now)?
         } else if self.window.probe_at() <= now && !self.queue.is_empty() {
             let stalled = self.window.groups();
-            self.queue.pop_preferring(now, |(request, _)| !stalled.contains(&request.group))?
+            self.queue.pop_preferring(now, |(request, ..)| !stalled.contains(&request.group))?
         } else {
             return None;
         };
+        self.delayed += 1;
+        self.waited += now.since(arrived);
         Some((self.window.start(now, request), item))
     }
 
@@ -105,6 +122,12 @@ impl<T> Controller<T> {
     /// Sets the network round trip that a request may need. The window does not mistake it for queueing.
     pub const fn set_distance(&mut self, round_trip: Duration) {
         self.window.distance = round_trip;
+    }
+
+    /// Returns the window's limit and the waiting times so far.
+    #[must_use]
+    pub const fn statistics(&self) -> Statistics {
+        Statistics { limit: self.window.limit, delayed: self.delayed, waited: self.waited }
     }
 
     /// Returns the total time in which requests have waited or were shed.

@@ -81,7 +81,7 @@ pub struct Ticket {
 #[derive(Debug)]
 pub(super) struct Window {
     limits: WindowLimits,
-    limit: f64,
+    pub(super) limit: f64,
     /// The start, the cost and the group of recent requests, oldest first. A finished request has a cost of zero.
     started: VecDeque<(Instant, u32, GroupId)>,
     /// The number of the first request in `started`.

@@ -21,6 +21,7 @@ use crate::storage::fsync::LogObserver;
 use crate::storage::rocks::RocksStatistics;
 use crate::watchdog::Progress;
 use prometheus::Registry;
+use scatter_core::admission;
 use scatter_core::check::CheckResult;
 use scatter_core::degradation::Resource;
 use scatter_core::node::ReplicaStatus;
@@ -52,6 +53,7 @@ struct Scrape {
     waiters: u64,
     inbox: usize,
     shed: Vec<(String, f64)>,
+    admission: Vec<(&'static str, admission::Statistics)>,
     store: RocksStatistics,
     /// The total and free bytes of the disk.
     disk: (u64, u64),
@@ -73,6 +75,7 @@ impl Scrape {
             waiters: serving.counts.waiters(),
             inbox,
             shed: serving.admission.refused().map(|(queue, count)| (queue.to_owned(), count as f64)).collect(),
+            admission: serving.admission.statistics().collect(),
             store: serving.store.statistics(),
             disk: serving.store.disk_bytes().unwrap_or_default(),
             is_stalled: serving.watchdog.stall(std::time::Instant::now()).is_some(),
@@ -80,6 +83,10 @@ impl Scrape {
             checked: serving.check_history.all(),
             check_interval: serving.settings.check_interval,
         }
+    }
+
+    fn queues(&self, of: fn(&admission::Statistics) -> f64) -> Vec<(String, f64)> {
+        self.admission.iter().map(|(queue, statistics)| ((*queue).to_owned(), of(statistics))).collect()
     }
 
     fn replicas(&self, of: impl Fn(&ReplicaStatus) -> u64) -> impl Iterator<Item = u64> {
@@ -228,6 +235,24 @@ fn load() -> Vec<SampledMetric<Scrape>> {
             "Requests that the node's admission control refused, by queue.",
             "queue",
             |scrape: &Scrape| scrape.shed.clone(),
+        ),
+        SampledMetric::gauges(
+            "scatter_admission_window_limit",
+            "The admission window's limit on the cost of the requests in progress, by queue.",
+            "queue",
+            |scrape: &Scrape| scrape.queues(|queue| queue.limit),
+        ),
+        SampledMetric::counters(
+            "scatter_admission_delayed_total",
+            "Requests that were admitted after waiting, by queue.",
+            "queue",
+            |scrape: &Scrape| scrape.queues(|queue| queue.delayed as f64),
+        ),
+        SampledMetric::counters(
+            "scatter_admission_wait_seconds_total",
+            "The time that admitted requests have waited for admission, by queue.",
+            "queue",
+            |scrape: &Scrape| scrape.queues(|queue| queue.waited.as_secs_f64()),
         ),
         SampledMetric::gauge(
             "scatter_node_cpu_limit_cores",
