@@ -35,6 +35,7 @@ class Node:
     # None simulates a release that does not measure load.
     load_permille: int | None = 240
     blocked: str | None = None
+    balancing: dict[str, int] | None = None
     resource: str = "cpu"
     degraded: dict[str, str | float] | None = None
 
@@ -209,6 +210,7 @@ class Cluster:
             "cpu_millicores": 2000,
             "saturated": node.load_permille >= 850,
             "blocked": node.blocked and {"reason": "no_idle_node", "text": node.blocked},
+            **({"balancing": node.balancing} if node.balancing else {}),
         }
 
     def all_nodes(self) -> dict:

@@ -37,6 +37,18 @@ def test_bars_follow_the_load_without_an_event(page: Page, fake: Serve, scheme: 
     page.expect("#panel", "93 % of 2 cores")
 
 
+def test_balancing_shows_what_is_left(page: Page, fake: Serve) -> None:
+    server = fake(12)
+    page.open(server.address)
+    page.expect("#load-sum", "highest")
+    assert page.text("#balancing") == ""
+    first, second, *_ = server.cluster.nodes.values()
+    first.balancing = {"replicas": 602, "bytes": 3 << 30, "leaderships": 0}
+    second.balancing = {"replicas": 590, "bytes": 0, "leaderships": 1}
+    page.expect("#balancing", "Balancing is under way", "602 replicas", "GiB", "1 leadership.")
+    page.screenshot("load-balancing")
+
+
 def test_waiting_is_shown_with_advice(page: Page, fake: Serve) -> None:
     server = fake(1)
     for node, resource in zip(server.cluster.nodes.values(), ("cpu_wait", "disk_reads"), strict=False):

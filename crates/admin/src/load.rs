@@ -20,6 +20,16 @@ pub struct Load {
     #[serde(skip_serializing_if = "Option::is_none")]
     shed_per_second: Option<u32>,
     blocked: Option<Blocked>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    balancing: Option<Balancing>,
+}
+
+/// A node's estimate of what is left to move in the whole cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Balancing {
+    replicas: u64,
+    bytes: u64,
+    leaderships: u64,
 }
 
 /// The reason why a busy node cannot shed load.
@@ -71,6 +81,15 @@ pub(crate) fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned>(field: 
 pub(crate) fn nodes_schema() -> Value {
     let number = |description: &str| json!({ "type": ["integer", "null"], "minimum": 0, "description": description });
     let text = |description: &str| json!({ "type": "string", "description": description });
+    let balancing = json!({
+        "type": "object",
+        "description": "The node's estimate of what is left to move in the cluster. Absent unless it is balancing.",
+        "properties": {
+            "replicas": number("Replicas beyond the nodes' even shares."),
+            "bytes": number("User data beyond the nodes' even shares."),
+            "leaderships": number("Leaderships beyond the nodes' even shares."),
+        },
+    });
     let load = json!({
         "type": ["object", "null"],
         "description": "Null if the node is unreachable or its release does not measure load.",
@@ -89,6 +108,7 @@ pub(crate) fn nodes_schema() -> Value {
             "disk_space_permille": number("The share of disk space in use."),
             "cpu_millicores": number("The CPU capacity available to the node."),
             "saturated": { "type": "boolean", "description": "`permille` has been 850 or more for several seconds." },
+            "balancing": balancing,
             "blocked": {
                 "type": ["object", "null"],
                 "description": "The reason why a busy node cannot shed load at the moment.",

@@ -409,6 +409,18 @@ async fn doctor_has_advice_for_nodes_that_wait() {
 }
 
 #[tokio::test]
+async fn doctor_shows_what_is_left_to_balance() {
+    let admin = Admin::start(&FOUR).await;
+    let mut loads = [10; 4].map(loaded);
+    loads[0]["load"]["balancing"] = json!({ "replicas": 602, "bytes": 0, "leaderships": 0 });
+    loads[1]["load"]["balancing"] = json!({ "replicas": 590, "bytes": 0, "leaderships": 1 });
+    admin.set_loads(loads);
+    let (code, kinds, message) = admin.notes().await;
+    assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "balancing"), "{message}");
+    assert!(message.contains("left to move: about 602 replicas, 1 leadership."), "{message}");
+}
+
+#[tokio::test]
 async fn doctor_names_a_node_that_sheds_requests() {
     let admin = Admin::start(&FOUR).await;
     let mut loads = [800, 10, 10, 10].map(loaded);

@@ -58,6 +58,12 @@ pub struct DecisionRecord {
     pub outcome: Option<String>,
 }
 
+impl DecisionRecord {
+    fn is_running(&self) -> bool {
+        self.outcome.is_none() && self.proposal.action.is_actionable()
+    }
+}
+
 /// The recent policy decisions for the groups that this node leads.
 #[derive(Debug, Default)]
 pub struct DecisionLog {
@@ -81,7 +87,8 @@ impl DecisionLog {
             return false;
         }
         if self.records.len() == MAX_RECORDS {
-            self.records.pop_front();
+            // Keep the running actions, because hundreds of quick ones can end during one copy.
+            self.records.remove(self.records.iter().position(|known| !known.is_running()).unwrap_or(0));
         }
         self.records.push_back(record);
         true
@@ -89,10 +96,7 @@ impl DecisionLog {
 
     /// Sets the outcome of the group's running action and returns that action.
     fn on_finished(&mut self, group: GroupId, outcome: String) -> Option<&Action> {
-        let open = |record: &&mut DecisionRecord| {
-            record.group == group && record.outcome.is_none() && record.proposal.action.is_actionable()
-        };
-        let record = self.records.iter_mut().rev().find(open)?;
+        let record = self.records.iter_mut().rev().find(|record| record.group == group && record.is_running())?;
         record.outcome = Some(outcome);
         Some(&record.proposal.action)
     }
@@ -312,5 +316,24 @@ pub fn action_name(action: &Action) -> &'static str {
         Action::Merge { .. } => "merge",
         Action::Repartition { .. } => "repartition",
         Action::Nothing => "nothing",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scatter_core::policy::Reason;
+
+    #[test]
+    fn quick_actions_do_not_displace_a_running_one() {
+        let mut log = DecisionLog::default();
+        for group in 0..2 * MAX_RECORDS as u64 {
+            let reason = Reason::TopHeavy { leaders_here: 9, leaders_there: 0 };
+            let proposal = Proposal { action: Action::TransferLeader { to: NodeId(2) }, reason };
+            let outcome = (group > 0).then(String::new);
+            log.add(DecisionRecord { group: GroupId(group), at: SystemTime::UNIX_EPOCH, proposal, outcome });
+        }
+        assert_eq!(log.iter().count(), MAX_RECORDS);
+        assert!(log.on_finished(GroupId(0), String::new()).is_some());
     }
 }

@@ -1,7 +1,7 @@
 //! Measures the node's utilisation of CPU, disk time and disk space, including waits for a core and for disk reads.
 
 use crate::storage::rocks::ReadWaits;
-use scatter_core::policy::{Blocked, Usage};
+use scatter_core::policy::{Blocked, Surplus, Usage};
 use scatter_core::time::Instant;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -257,6 +257,8 @@ pub struct NodeLoad {
     pub operations_permille: u32,
     /// The reason why the policies cannot move load off this node, if any.
     pub blocked: Option<Blocked>,
+    /// What is left to move in the cluster, while this node takes part in evening it out.
+    pub balancing: Option<Surplus>,
 }
 
 impl NodeLoad {

@@ -273,6 +273,9 @@ fn load(load: &NodeLoad) -> Value {
         "saturated": utilisation.saturated,
         "shed_per_second": utilisation.shed_per_second,
         "blocked": blocked.map(|blocked| json!({ "reason": blocked.name(), "text": blocked.to_string() })),
+        "balancing": load.balancing.map(|left| {
+            json!({ "replicas": left.replicas, "bytes": left.bytes, "leaderships": left.leaderships })
+        }),
     })
 }
 

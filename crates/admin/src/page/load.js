@@ -51,7 +51,20 @@ function loadRow(node) {
     why && make("p", null, why),
   );
 }
+// Each balancing node estimates the remainder for the whole cluster, so the highest estimate counts.
+function balancingText() {
+  const [replicas, size, leaderships] = ["replicas", "bytes", "leaderships"].map((field) =>
+    Math.max(0, ...model.nodes.map((node) => node.load?.balancing?.[field] || 0)),
+  );
+  const parts = [
+    replicas && plural(replicas, "replica"),
+    size && bytes(size),
+    leaderships && plural(leaderships, "leadership"),
+  ].filter(Boolean);
+  return parts.length ? "Balancing is under way. Left to move: about " + parts.join(", ") + "." : "";
+}
 function showLoad() {
+  put(by("balancing"), balancingText());
   const measured = model.nodes.filter((node) => node.load),
     busiest = [...model.nodes].sort((a, b) => loadOf(b) - loadOf(a)),
     mean = measured.reduce((sum, node) => sum + loadOf(node), 0) / measured.length;

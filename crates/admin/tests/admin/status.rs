@@ -170,6 +170,7 @@ fn saturated() -> Value {
         "permille": 1130, "resource": "cpu", "cpu_permille": 1130, "disk_time_permille": 120,
         "disk_space_permille": 300, "cpu_millicores": 100, "saturated": true,
         "shed_per_second": 120,
+        "balancing": { "replicas": 602, "bytes": 0, "leaderships": 12 },
         "blocked": { "reason": "of_a_later_release", "text": "one key takes most operations" },
     })
 }

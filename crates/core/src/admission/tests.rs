@@ -197,3 +197,15 @@ fn stalled_group_does_not_block_the_others() {
     model.run(3000, |model| model.send(1, 1, 1000));
     assert_eq!(model.served.len(), 3000);
 }
+
+#[test]
+fn statistics_count_only_the_time_in_the_queue() {
+    let mut controller = Controller::new(WindowLimits::BULK, 1 << 20);
+    let request = Request { sender: 1, group: GroupId(1), demand: Demand::READ, timeout: Duration::from_secs(5) };
+    let at = |millis| Instant(0).after(Duration::from_millis(millis));
+    let ticket = controller.try_start(at(1), request).unwrap();
+    controller.enqueue(at(2), request, ()).unwrap();
+    controller.finish(at(9), ticket, false);
+    assert!(controller.next(at(9), drop).is_some());
+    assert_eq!(controller.statistics(), Statistics { limit: 1.0, delayed: 1, waited: Duration::from_millis(7) });
+}

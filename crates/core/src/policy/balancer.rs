@@ -9,7 +9,7 @@
 
 use super::capacity::{estimate, leadership_weight, unreported_work};
 use super::host::{Host, LedGroup};
-use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
+use super::nodes::{BUSY_PERMILLE, Health, NodeHint, Nodes};
 use super::placement::{has_capacity, incoming_limit};
 use super::plan::{Assignment, Movable, Plan, Planner, is_worth_sharing};
 use super::sampler::HotSpot;
@@ -49,6 +49,10 @@ const ACCEPTED_MARGIN: f64 = 1.3;
 
 /// A planned move is abandoned if its next step has been unable to start for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A planned move is abandoned if this node has not led its range for this long, which covers the election after a
+/// split. The new leader does not plan while this node's plan is open.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of retries of a rejected or failed step.
 const MAX_RETRIES: u32 = 5;
@@ -277,13 +281,13 @@ impl Balancer {
         held_for >= settings.damping || self.urgent_since.is_some_and(|since| now.since(since) >= URGENT_DAMPING)
     }
 
-    /// Returns the steps of the plan that can start now. `idle_owner` returns the group that owns a ring position, if
-    /// this node leads that group and the group is running no operation.
+    /// Returns the steps of the plan that can start now. `led_owner` returns the group that owns a ring position, if
+    /// this node leads that group, and whether the group is free to start an operation.
     pub(super) fn steps(
         &mut self,
         now: Instant,
         (nodes, settings): (&Nodes, &Settings),
-        idle_owner: impl Fn(&Position) -> Option<LedGroup>,
+        led_owner: impl Fn(&Position) -> Option<(LedGroup, bool)>,
     ) -> Vec<Step> {
         let mut steps: Vec<Step> = Vec::new();
         let was_open = !self.open.is_empty();
@@ -297,19 +301,30 @@ impl Balancer {
             }
             let may_wait = now.since(open.due) < STALL_TIMEOUT;
             let Assignment { range, voters, action, reason, .. } = &open.assignment;
-            let is_free = |state: &LedGroup| steps.iter().all(|step| step.state.descriptor != state.descriptor);
-            let Some(state) = idle_owner(&range.start).filter(is_free) else { return may_wait };
+            let Some((state, is_idle)) = led_owner(&range.start) else { return now.since(open.due) < ELECTION_TIMEOUT };
             let owner = &state.descriptor;
-            let same_members = owner.configuration.members.iter().map(|member| member.node).eq(voters.iter().copied());
-            let usable = involved(&open.assignment).all(|node| nodes.get(node).is_some_and(NodeHint::usable));
-            if !same_members || !usable || !owner.range.encloses(range) {
+            if !is_idle || steps.iter().any(|step| step.state.descriptor == *owner) {
+                return may_wait;
+            }
+            // A failed attempt leaves its new members behind as learners, and the retry continues with them.
+            let is_planned = |node: NodeId| involved(&open.assignment).any(|planned| planned == node);
+            let same_members = owner.configuration.voters().map(|voter| voter.node).eq(voters.iter().copied())
+                && owner.configuration.members.iter().all(|member| is_planned(member.node));
+            let all = |holds: fn(&NodeHint) -> bool| {
+                involved(&open.assignment).all(|node| nodes.get(node).is_some_and(holds))
+            };
+            if !same_members || !all(is_present) || !owner.range.encloses(range) {
                 return false;
+            }
+            if !all(NodeHint::usable) {
+                return may_wait;
             }
             let at =
                 [&range.start, &range.end].into_iter().find(|at| **at != owner.range.start && **at != owner.range.end);
             let is_ready = |node: NodeId| {
+                let is_learner = !voters.contains(&node) && owner.configuration.member(node).is_some();
                 !taken.contains(&node)
-                    && nodes.get(node).is_some_and(|to| is_ready_for(to, action, state.bytes, settings))
+                    && (is_learner || nodes.get(node).is_some_and(|to| is_ready_for(to, action, state.bytes, settings)))
             };
             if at.is_none() && !targets(action).all(is_ready) {
                 return may_wait;
@@ -354,6 +369,11 @@ impl Balancer {
         (self.settled_at, self.changed_at) = (now.after(settle), now);
         self.plan_at = now.after(settle.saturating_mul(factor).min(settings.retry_limit));
     }
+}
+
+/// Returns true unless a node is dead or draining. A saturated node is often a suspect for a moment.
+fn is_present(hint: &NodeHint) -> bool {
+    !hint.draining && !matches!(hint.health, Health::Dead { .. })
 }
 
 /// Returns the nodes that gain work through an action.

@@ -1,12 +1,15 @@
-//! Rate limits for policies: damping and backoff per group, and an operation budget per node.
+//! Damping and backoff of the policies for one group.
 
 use super::facts::Side;
 use super::settings::Settings;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::NodeId;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The maximum number of random draws of a group per [`Settings::damping`].
+const DRAWS_PER_DAMPING: u32 = 10;
 
 /// A condition that must hold for a damping period before a policy acts on it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -76,7 +79,9 @@ struct DampingTimer {
 #[derive(Clone, Default, Debug)]
 pub struct Damping {
     conditions: BTreeMap<Condition, DampingTimer>,
-    drawn_for: Option<(NodeId, Instant)>,
+    /// For each member, the date of the gossip report that the last draw used.
+    drawn_for: BTreeMap<NodeId, Instant>,
+    draw_at: Instant,
     cool_down_since: Option<Instant>,
     failures: u32,
     retry_at: Instant,
@@ -104,16 +109,27 @@ impl Damping {
         now.since(held.since) >= held.wait
     }
 
+    /// Returns true if the group may take part in the random draws that even out replicas and leaders. The pause
+    /// between two draws lets gossip report their effect, however often the policies run.
+    pub(super) fn take_draw(&mut self, settings: &Settings, now: Instant) -> bool {
+        let is_due = now >= self.draw_at;
+        if is_due {
+            self.draw_at = now.after(settings.damping / DRAWS_PER_DAMPING);
+        }
+        is_due
+    }
+
     /// A leader decides by a random draw whether to transfer leadership to `node`, and may draw only once per gossip
     /// report about that node. This method records a draw for the report dated `reported_at`, and returns false if the
     /// previous draw used the same report.
     pub(super) fn is_first_draw(&mut self, node: NodeId, reported_at: Instant) -> bool {
-        self.drawn_for.replace((node, reported_at)) != Some((node, reported_at))
+        self.drawn_for.insert(node, reported_at) != Some(reported_at)
     }
 
     /// Drops the timers about the members for which `keep` returns false.
     pub(super) fn keep_members(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.conditions.retain(|condition, _| condition.member().is_none_or(&keep));
+        self.drawn_for.retain(|node, _| keep(*node));
     }
 
     pub(super) fn forget_conditions(&mut self) {
@@ -171,34 +187,5 @@ impl Damping {
     #[must_use]
     pub fn is_cooling_down(&self, settings: &Settings, now: Instant) -> bool {
         self.cool_down_since.is_some_and(|since| now.since(since) < settings.cool_down)
-    }
-}
-
-/// Limits how many operations the leaders on one node may start within a sliding time window.
-#[derive(Clone, Default, Debug)]
-pub struct Budget {
-    started: VecDeque<Instant>,
-}
-
-impl Budget {
-    /// Returns true if another operation may start. Half of the budget is reserved for repairs.
-    #[must_use]
-    pub fn allows(&self, settings: &Settings, now: Instant, is_repair: bool) -> bool {
-        self.left(settings, now, is_repair) > 0
-    }
-
-    /// Returns the number of operations that may still start.
-    pub(super) fn left(&self, settings: &Settings, now: Instant, is_repair: bool) -> usize {
-        let recent = self.started.iter().filter(|at| now.since(**at) < settings.budget_window).count();
-        let limit = settings.operations_per_node;
-        if is_repair { limit } else { limit.div_ceil(2) }.saturating_sub(recent)
-    }
-
-    /// Charges one operation to the budget.
-    pub fn take(&mut self, settings: &Settings, now: Instant) {
-        while self.started.front().is_some_and(|at| now.since(*at) >= settings.budget_window) {
-            self.started.pop_front();
-        }
-        self.started.push_back(now);
     }
 }

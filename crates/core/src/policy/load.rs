@@ -44,11 +44,12 @@ pub(super) fn propose(
     if switches.split {
         proposals.extend(split(situation, roster, memory, rng));
     }
+    let may_draw = memory.take_draw(situation.settings, situation.now);
     if switches.leaders {
-        proposals.extend(spread_leaders(situation, roster, memory, rng));
+        proposals.extend(spread_leaders(situation, roster, memory, may_draw, rng));
     }
     if switches.migrate {
-        proposals.extend(migrate(situation, roster, memory, rng));
+        proposals.extend(migrate(situation, roster, memory, may_draw, rng));
     }
     if switches.repartition {
         proposals.extend(repartition(situation, roster, memory, rng));

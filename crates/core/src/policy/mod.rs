@@ -29,10 +29,11 @@
 //! - *Damping*: a condition must hold for some time, with jitter so that leaders do not all act at once.
 //! - *Hysteresis*: after an action, the value that triggered it is far from the threshold of the opposite action.
 //! - *Cool-down*: a group pauses after each operation.
-//! - *Budget*: the leaders on one node share a [`Budget`], half of which is reserved for repairs.
+//! - *Budget*: the leaders on one node share a [`Budget`], which paces moves by their [`Cost`].
 
 mod absence;
 mod balancer;
+mod budget;
 mod capacity;
 mod damping;
 mod distances;
@@ -55,12 +56,14 @@ mod sampler;
 mod settings;
 mod situation;
 mod spread;
+mod surplus;
 mod traffic;
 
 pub use absence::{Absence, AbsenceRecords, Absences};
 pub use balancer::Blocked;
+pub use budget::{Budget, Cost};
 pub use capacity::MAX_MEMBER_SETS;
-pub use damping::{Budget, Condition, Damping, Outcome};
+pub use damping::{Condition, Damping, Outcome};
 pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
 pub use host::{Host, LedGroup};
 pub use nodes::{BUSY_PERMILLE, Health, HostId, NodeHint, Nodes, Usage};
@@ -72,6 +75,7 @@ pub use sampler::{HotSpot, SAMPLES, Sampler};
 pub use scatter_protocol::ring::routing::is_leader_sample;
 pub use settings::{Settings, SettingsError, Switches};
 pub use situation::Situation;
+pub use surplus::Surplus;
 pub use traffic::{Meter, ReplicaCounters, Traffic};
 
 use crate::rng::Rng;
@@ -86,6 +90,12 @@ use roster::Roster;
 /// block the move forever.
 #[must_use]
 pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Vec<Proposal> {
+    let mut proposals = propose(situation, memory, rng);
+    proposals.retain(|proposal| !situation.budget.defers(situation.now, Cost::of(situation, proposal)));
+    proposals
+}
+
+fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Vec<Proposal> {
     let Situation { group, settings, budget, now, .. } = *situation;
     if group.busy.is_some() {
         memory.forget_conditions();

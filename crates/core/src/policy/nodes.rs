@@ -1,7 +1,8 @@
 //! Policy inputs: the gossip hints about the cluster's nodes.
 
 use super::distances::Distances;
-use super::{Absence, AbsenceRecords, Action};
+use super::surplus::Shares;
+use super::{Absence, AbsenceRecords, Action, Settings};
 use crate::codec_struct;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -161,6 +162,7 @@ pub struct Nodes {
     least_disk_space_permille: Option<u32>,
     load_spread_permille: u32,
     distances: OnceCell<Distances>,
+    shares: OnceCell<Shares>,
 }
 
 impl Nodes {
@@ -232,6 +234,11 @@ impl Nodes {
     /// Returns the round trips between zones. They are computed on first use, because only one policy needs them.
     pub(super) fn distances(&self) -> &Distances {
         self.distances.get_or_init(|| Distances::new(&self.hints))
+    }
+
+    /// Returns the even shares of the nodes. They are computed on first use.
+    pub(super) fn shares(&self, settings: &Settings) -> &Shares {
+        self.shares.get_or_init(|| Shares::new(&self.hints, settings))
     }
 
     /// Updates the local hints with the expected effect of an action that this node starts, without waiting for gossip

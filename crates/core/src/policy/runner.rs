@@ -12,8 +12,8 @@ use super::plan::Movable;
 use super::roster::{Roster, Voter};
 use super::traffic::{GroupWork, Meter};
 use super::{
-    Absences, Action, Budget, Damping, GroupFacts, GroupLoad, Measure, Neighbour, NodeHint, Nodes, Outcome, Proposal,
-    Reason, RoundTrips, Settings, Side, Situation, decide, eviction, latency,
+    Absences, Action, Budget, Cost, Damping, GroupFacts, GroupLoad, Measure, Neighbour, NodeHint, Nodes, Outcome,
+    Proposal, Reason, RoundTrips, Settings, Side, Situation, Surplus, decide, eviction, latency,
 };
 use crate::group::{Descriptor, Link};
 use crate::ops::admin::{self, AdminOperation};
@@ -96,6 +96,10 @@ struct LedState {
     started_at: Instant,
     /// The group's size in bytes, if the running command removes this node from the group.
     leaves: Option<u64>,
+    /// True if the running command transfers the leadership.
+    hands_over: bool,
+    /// The cost of the running command, if a per-group policy proposed it.
+    cost: Option<Cost>,
     /// True if clients should spread their reads over all voters.
     read_hot: bool,
 }
@@ -114,6 +118,11 @@ pub struct Runner {
     led: BTreeMap<GroupId, LedState>,
     budget: Budget,
     balancer: Balancer,
+    /// The time until which this node counts as evening out replicas and bytes.
+    copies_until: Instant,
+    /// The time until which this node counts as evening out leaderships.
+    transfers_until: Instant,
+    balancing: Option<Surplus>,
     rng: Rng,
 }
 
@@ -121,8 +130,20 @@ impl Runner {
     /// Creates a runner that decides about each group once per `interval` on average.
     #[must_use]
     pub fn new(settings: Settings, interval: Duration, seed: u64) -> Self {
-        let (meter, absences, led, budget, balancer) = Default::default();
-        Self { settings, meter, absences, interval, led, budget, balancer, rng: Rng::new(seed) }
+        let (meter, absences, led, budget, balancer, copies_until, transfers_until, balancing) = Default::default();
+        Self {
+            settings,
+            meter,
+            absences,
+            interval,
+            led,
+            budget,
+            balancer,
+            copies_until,
+            transfers_until,
+            balancing,
+            rng: Rng::new(seed),
+        }
     }
 
     /// Returns `measured` with the node's work and the balancer's state filled in, ready to be gossiped.
@@ -136,6 +157,12 @@ impl Runner {
     #[must_use]
     pub fn blocked(&self) -> Option<Blocked> {
         self.balancer.blocked()
+    }
+
+    /// Returns what is left to move in the whole cluster, while this node takes part in evening it out.
+    #[must_use]
+    pub fn balancing(&self) -> Option<Surplus> {
+        self.balancing
     }
 
     /// Returns true if clients should spread their reads of a group over all its voters.
@@ -165,6 +192,8 @@ impl Runner {
         for bytes in self.led.values().filter_map(|led| led.leaves) {
             (own.replicas, own.bytes) = (own.replicas.saturating_sub(1), own.bytes.saturating_sub(bytes));
         }
+        // Many leaderships can move between two gossip reports.
+        own.leaders = u32::try_from(self.led.values().filter(|led| !led.hands_over).count()).unwrap_or(u32::MAX);
         let lost = self.absences.lost(&self.settings, &hints);
         let mut poll = Poll { now, host, nodes: Nodes::new(hints).with_lost(lost), round_trips, decisions: Vec::new() };
         // Evict first, because a repair would copy from the slow node, and block the transfer meanwhile.
@@ -175,15 +204,27 @@ impl Runner {
         }
         self.mark_hot_reads(&poll);
         self.balance(&mut poll);
+        self.balancing = self.left_to_move(now, &poll.nodes);
         poll.decisions
+    }
+
+    /// Returns the surplus of the kinds that this node has recently moved. Other rules may keep a surplus in place, so
+    /// its existence alone does not show that balancing is under way.
+    fn left_to_move(&self, now: Instant, nodes: &Nodes) -> Option<Surplus> {
+        let until = |end: Instant| if now < end { nodes.shares(&self.settings).surplus } else { Surplus::default() };
+        let left = Surplus { leaderships: until(self.transfers_until).leaderships, ..until(self.copies_until) };
+        (left != Surplus::default()).then_some(left)
     }
 
     /// Reports the result of a command.
     pub fn ended(&mut self, now: Instant, group: GroupId, outcome: Outcome) {
         self.balancer.ended(now, group, outcome, &self.settings, &mut self.rng);
         if let Some(led) = self.led.get_mut(&group) {
-            (led.running, led.leaves) = (false, None);
+            (led.running, led.leaves, led.hands_over) = (false, None, false);
             let outcome = outcome.after(now.since(led.started_at), &self.settings);
+            if let Some(cost) = led.cost.take().filter(|_| outcome == Outcome::Rejected) {
+                self.budget.refund(&self.settings, cost);
+            }
             if led.is_evicting && outcome != Outcome::Done {
                 // A failure delays repairs by up to `retry`. A longer pause between evictions leaves time for them.
                 let pause = (self.settings.retry + self.interval).saturating_mul(2);
@@ -209,6 +250,8 @@ impl Runner {
                 running: false,
                 started_at: now,
                 leaves: None,
+                hands_over: false,
+                cost: None,
                 read_hot: false,
             });
             self.led.insert(group, led);
@@ -253,7 +296,15 @@ impl Runner {
         let decisions = decide(&situation, &mut led.memory, &mut self.rng).into_iter().map(resolve);
         let Some(decision) = decisions.min_by_key(|decision| decision.command.is_none()) else { return };
         if decision.command.is_some() {
-            self.budget.take(&self.settings, poll.now);
+            let cost = *led.cost.insert(Cost::of(&situation, &decision.proposal));
+            self.budget.take(settings, poll.now, cost);
+            // The next move may have to wait for the damping time and its jitter.
+            let until = poll.now.after(settings.damping.saturating_mul(2));
+            match (cost, &decision.proposal.reason) {
+                (Cost::Copy(pause), _) => self.copies_until = until.after(pause),
+                (_, Reason::TopHeavy { .. }) => self.transfers_until = until,
+                _ => {}
+            }
         }
         self.start(decision, state.bytes, poll);
     }
@@ -289,6 +340,7 @@ impl Runner {
             (led.running, led.started_at) = (true, poll.now);
             let leaves = matches!(command, Command::ChangeMembers { remove, .. } if remove.contains(&own));
             led.leaves = leaves.then_some(bytes);
+            led.hands_over = matches!(command, Command::TransferLeader { .. });
         }
         poll.decisions.push(decision);
     }
@@ -328,15 +380,16 @@ impl Runner {
             let limit = self.budget.left(&self.settings, now, false);
             let round = Round { now, own, nodes: &poll.nodes, settings: &self.settings, limit };
             for _ in 0..self.balancer.plan(&round, groups, host, &mut self.rng) {
-                self.budget.take(&self.settings, now);
+                self.budget.take(&self.settings, now, Cost::Operation);
             }
         }
         let led = &self.led;
-        let idle_owner = |position: &Position| {
-            let group = host.owner(position).filter(|group| led.get(group).is_some_and(|led| !led.running))?;
-            host.group(group).filter(|state| state.busy.is_none())
+        let led_owner = |position: &Position| {
+            let state = host.group(host.owner(position)?)?;
+            let is_idle = state.busy.is_none() && !led.get(&state.descriptor.group)?.running;
+            Some((state, is_idle))
         };
-        for step in self.balancer.steps(now, (&poll.nodes, &self.settings), idle_owner) {
+        for step in self.balancer.steps(now, (&poll.nodes, &self.settings), led_owner) {
             let Step { state, proposal, at } = step;
             let command = command(&proposal, &state, at, host);
             self.start(Decision { group: state.descriptor.group, proposal, command }, state.bytes, poll);

@@ -1,6 +1,6 @@
 //! The combined inputs of one policy decision.
 
-use super::damping::Budget;
+use super::budget::Budget;
 use super::facts::GroupFacts;
 use super::nodes::{NodeHint, Nodes};
 use super::settings::Settings;

@@ -10,6 +10,7 @@
 //! The rules are listed by priority. The policy that balances the nodes' measured load ranks above all of them. No move
 //! may create an imbalance that a higher rule would undo. [`super::proximity`] ranks between the first two rules.
 
+use super::budget::BYTES_PER_OPERATION;
 use super::damping::{Condition, Damping};
 use super::facts::GroupLoad;
 use super::latency;
@@ -18,7 +19,9 @@ use super::placement::{Placement, pick};
 use super::proximity::would_undo;
 use super::resilience::CATCH_UP_BYTES_PER_SECOND;
 use super::roster::{Roster, Voter};
+use super::surplus::{is_fuller, is_heavier};
 use super::{Action, Proposal, Reason, Settings, Situation};
+use crate::group::state::MAX_MEMBERS;
 use crate::rng::Rng;
 
 /// The highest utilization, in thousandths, to which the rules in this module may raise a node by moving load to it.
@@ -30,6 +33,9 @@ const FILLING_PERMILLE: u32 = 700;
 
 /// The time between two decisions about a group, with default settings.
 const DRAW_INTERVAL_SECONDS: u64 = 5;
+
+/// A node with any surplus offers about this many of the small groups that it leads for a move in each draw.
+const MIN_OFFERS: usize = 2;
 
 /// Returns true if a group's load can move between two nodes without causing the balancer to move it back.
 fn keeps_load_even(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> bool {
@@ -68,10 +74,8 @@ impl Data {
         })
     }
 
-    /// Returns true if this node has clearly more data than `other`. The difference must exceed both a fifth of this
-    /// node's data and `merge_bytes`, the size of a small group.
     fn is_heavier(self, other: Self, settings: &Settings) -> bool {
-        self.bytes.saturating_sub(other.bytes) > (self.bytes / 5).max(settings.merge_bytes)
+        is_heavier(self.bytes, other.bytes, settings)
     }
 }
 
@@ -114,7 +118,7 @@ fn reason_to_move(situation: &Situation<'_>, others: &[&NodeHint], from: &NodeHi
         || would_undo(settings, situation.nodes, others, from, to)
     {
         None
-    } else if fuller(from.replicas, to.replicas) && !target_after.is_heavier(source_after, settings) {
+    } else if is_fuller(from.replicas, to.replicas) && !target_after.is_heavier(source_after, settings) {
         Some(by_count)
     } else if matters && source.is_heavier(target, settings) && target_after.bytes <= source_after.bytes {
         Some(Reason::Heavier { from: from.node, from_bytes, to: to.node, to_bytes })
@@ -123,20 +127,22 @@ fn reason_to_move(situation: &Situation<'_>, others: &[&NodeHint], from: &NodeHi
     }
 }
 
-/// Proposes to move a replica off this node. Each node moves its own replicas away, because no other node knows which
-/// moves are already under way. If leaders on other nodes moved these replicas, they would all act on the same stale
-/// gossip hint and leave this node empty.
+/// Proposes to move replicas off nodes with a surplus.
+///
+/// Each node moves its own large replicas away, because no other node knows which copies are already under way. Small
+/// replicas move faster than gossip reports it, so random draws limit their number (see [`move_drawn`]).
 pub(super) fn migrate<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
     memory: &mut Damping,
+    may_draw: bool,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
     let emptiest = Data { bytes: nodes.fewest_bytes()?, disk_permille: nodes.least_disk_space_permille() };
     let has_surplus = |hint: &NodeHint| {
         let data = Data::of(hint, 0);
-        let is_uneven = nodes.fewest_replicas().is_some_and(|fewest| fuller(hint.replicas, fewest))
+        let is_uneven = nodes.fewest_replicas().is_some_and(|fewest| is_fuller(hint.replicas, fewest))
             || data.is_heavier(emptiest, settings)
             || data.is_filling(emptiest, settings);
         // If each node should host only one group, there is nothing to even out. A replica then moves only if its node
@@ -148,9 +154,16 @@ pub(super) fn migrate<'a>(
     let followers = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
     let needs_help = |hint: &&NodeHint| (hint.leaders == 0 || settings.switches.proximity) && has_surplus(hint);
     let dependent = followers.filter_map(|voter| voter.hint).filter(needs_help);
-    let holds = has_surplus(own) || dependent.clone().next().is_some();
-    if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) {
+    let is_small = situation.group.load.bytes < BYTES_PER_OPERATION && !settings.one_group_per_node();
+    let is_crowded =
+        |hint: &&NodeHint| is_small && has_surplus(hint) && nodes.shares(settings).extra_replicas(hint) > 1;
+    let crowded: Vec<&NodeHint> = roster.staying(&[]).into_iter().filter(is_crowded).collect();
+    let holds = has_surplus(own) || dependent.clone().next().is_some() || !crowded.is_empty();
+    if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) || is_small && !may_draw {
         return None;
+    }
+    if let Some(proposal) = move_drawn(situation, roster, &crowded, rng) {
+        return Some(proposal);
     }
     // About one of a follower's leaders should act per copy, because its replica count falls only when the copy ends.
     // The draw follows the damping, because a lost draw must not restart the timer.
@@ -158,25 +171,69 @@ pub(super) fn migrate<'a>(
     let odds = |hint: &NodeHint| usize::try_from(draws_per_copy.saturating_mul(hint.replicas.into())).unwrap_or(1);
     let is_drawn = |hint: &&NodeHint| random_below(rng, odds(hint)) == 0;
     let helped = dependent.filter(is_drawn).max_by_key(|hint| hint.replicas);
-    helped.into_iter().chain(has_surplus(own).then_some(own)).find_map(|from| move_off(situation, roster, from, rng))
+    let offers = has_surplus(own) && (!is_small || random_below(rng, own.leaders as usize) < MIN_OFFERS);
+    helped.into_iter().chain(offers.then_some(own)).find_map(|from| move_off(situation, roster, from, rng))
+}
+
+/// Decides by a random draw which of the `crowded` voters to replace, in one change.
+///
+/// All groups of a node draw, and together move about half of its extra replicas. The counts thus approach the even
+/// share without crossing it. One draw decides for all voters, so that a group rarely has to change twice.
+fn move_drawn<'a>(
+    situation: &Situation<'a>,
+    roster: &Roster<'a>,
+    crowded: &[&'a NodeHint],
+    rng: &mut Rng,
+) -> Option<Proposal> {
+    let Situation { nodes, settings, now, .. } = *situation;
+    if crowded.is_empty() || !roster.voters.iter().all(Voter::is_alive) {
+        return None;
+    }
+    let draw = random_fraction(rng);
+    let (mut add, mut remove, mut reason) = (Vec::new(), Vec::new(), None);
+    // An older report has already been used for a draw.
+    for from in crowded.iter().filter(|from| now.since(from.reported_at).as_secs() < DRAW_INTERVAL_SECONDS) {
+        let is_drawn = |extra: u64| draw * f64::from(from.replicas) < (extra / 2) as f64;
+        let is_full = situation.group.descriptor.configuration.members.len() + add.len() >= MAX_MEMBERS;
+        if is_full || !is_drawn(nodes.shares(settings).extra_replicas(from)) {
+            continue;
+        }
+        let mut others = roster.staying(&remove);
+        others.retain(|other| other.node != from.node);
+        others.extend(&add);
+        let fits = |to: &NodeHint| {
+            is_drawn(from.replicas.saturating_sub(to.replicas).into())
+                && nodes.shares(settings).extra_replicas(to) == 0
+                && others.iter().all(|other| other.node != to.node)
+                && reason_to_move(situation, &others, from, to).is_some()
+        };
+        let Some(to) = target_beside(situation, roster, others.clone(), from, rng, fits) else { continue };
+        reason = reason.or_else(|| explain(situation, &others, from, to));
+        add.push(to);
+        remove.push(from.node);
+    }
+    Some(Proposal { reason: reason?, action: roster.change(situation, &add, remove).ok()? })
+}
+
+/// Returns a random number from 0 to 1.
+fn random_fraction(rng: &mut Rng) -> f64 {
+    rng.next() as f64 / u64::MAX as f64
 }
 
 fn move_off<'a>(situation: &Situation<'a>, roster: &Roster<'a>, from: &NodeHint, rng: &mut Rng) -> Option<Proposal> {
     let others = roster.staying(&[from.node]);
     let to = target(situation, roster, from, rng, |to| reason_to_move(situation, &others, from, to).is_some())?;
     let action = roster.change(situation, &[to], vec![from.node]).ok()?;
-    let reason = if to.replicas == 0 {
-        Reason::JoiningNode { node: to.node }
-    } else {
-        reason_to_move(situation, &others, from, to)?
-    };
-    Some(Proposal { action, reason })
+    Some(Proposal { action, reason: explain(situation, &others, from, to)? })
 }
 
-/// Returns true if the replica count `from` exceeds `to` by at least 2 and by at least a tenth of `from`. The relative
-/// threshold keeps nodes with many replicas from reacting to insignificant differences.
-fn fuller(from: u32, to: u32) -> bool {
-    from.saturating_sub(to) >= (from / 10).max(2)
+/// Returns the reason that operators see for a move.
+fn explain(situation: &Situation<'_>, others: &[&NodeHint], from: &NodeHint, to: &NodeHint) -> Option<Reason> {
+    if to.replicas == 0 {
+        Some(Reason::JoiningNode { node: to.node })
+    } else {
+        reason_to_move(situation, others, from, to)
+    }
 }
 
 /// Picks a node for a replica that leaves `from`, without worsening the spread over zones and hosts.
@@ -187,7 +244,19 @@ pub(super) fn target<'a>(
     rng: &mut Rng,
     fits: impl Fn(&NodeHint) -> bool,
 ) -> Option<&'a NodeHint> {
-    let place = Placement { others: roster.staying(&[from.node]), zone: None, needed: false };
+    target_beside(situation, roster, roster.staying(&[from.node]), from, rng, fits)
+}
+
+/// Like [`target`], for a group whose other members will be `others`.
+fn target_beside<'a>(
+    situation: &Situation<'a>,
+    roster: &Roster<'a>,
+    others: Vec<&'a NodeHint>,
+    from: &NodeHint,
+    rng: &mut Rng,
+    fits: impl Fn(&NodeHint) -> bool,
+) -> Option<&'a NodeHint> {
+    let place = Placement { others, zone: None, needed: false };
     let crowding = place.crowding(from);
     let zones = situation.settings.switches.zones;
     pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.crowding(to) <= crowding))
@@ -198,29 +267,32 @@ pub(super) fn spread_leaders(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
     memory: &mut Damping,
+    may_draw: bool,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
     let able = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.may_lead());
-    let best = able
+    let mut lighter: Vec<&NodeHint> = able
         .filter_map(|voter: &Voter<'_>| voter.hint)
         .filter(|to| to.leaders + 2 <= own.leaders && keeps_load_even(situation, own, to))
         // Skip members with a clearly longer round trip to a majority, because the latency policy would move leadership
         // away from them again.
         .filter(|to| !settings.switches.latency || latency::is_near(situation, roster, to.node))
-        .min_by_key(|to| (to.leaders, to.node));
-    if !memory.has_held(Condition::TopHeavy, best.is_some(), settings.damping, now, rng) {
+        .collect();
+    if !memory.has_held(Condition::TopHeavy, !lighter.is_empty(), settings.damping, now, rng) || !may_draw {
         return None;
     }
-    let to = best?;
-    // Many leaders see the same gossip report about `to`, and would overload that node if they all transferred
+    lighter.sort_by_key(|to| (to.leaders, to.node));
+    // Many leaders see the same gossip report about a node, and would overload that node if they all transferred
     // leadership to it. Each leader therefore makes a random draw, at most once per report. The probability is chosen
-    // so that `to` is expected to gain half of the difference between its leader count and this node's.
-    let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
-    let drawn = random_below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
-    if !memory.is_first_draw(to.node, to.reported_at) || !drawn {
-        return None;
-    }
+    // so that each node is expected to gain half of the difference between its leader count and this node's.
+    lighter.retain(|to| memory.is_first_draw(to.node, to.reported_at));
+    let mut draw = random_fraction(rng);
+    let to = lighter.into_iter().find(|to| {
+        let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
+        draw -= f64::from(lacks) / f64::from(givers.max(1));
+        draw < 0.0
+    })?;
     let reason = Reason::TopHeavy { leaders_here: own.leaders, leaders_there: to.leaders };
     Some(Proposal { action: Action::TransferLeader { to: to.node }, reason })
 }

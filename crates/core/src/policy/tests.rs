@@ -8,6 +8,7 @@ mod degraded;
 mod fixture;
 mod hosts;
 mod model;
+mod pacing;
 mod properties;
 mod proximity;
 mod tolerance;

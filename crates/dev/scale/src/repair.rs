@@ -15,7 +15,7 @@ use crate::distribution::Distribution;
 use crate::world::{GROUP_BYTES, Shape, below, configuration, draw_members, hint, index, ring};
 use scatter_core::group::Descriptor;
 use scatter_core::policy::{
-    Action, Budget, Busy, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Outcome, Reason,
+    Action, Budget, Busy, Cost, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Outcome, Reason,
     RoundTrips, Settings, Situation, decide, incoming_limit,
 };
 use scatter_core::rng::Rng;
@@ -315,15 +315,16 @@ impl Cluster {
             now: self.now,
         };
         let first = decide(&situation, &mut memory, &mut self.rng).into_iter().next();
+        let first = first.map(|proposal| (Cost::of(&situation, &proposal), proposal));
         self.groups[group].memory = memory;
-        let Some(proposal) = first.filter(|proposal| proposal.action.is_actionable()) else { return };
+        let Some((cost, proposal)) = first.filter(|(_, proposal)| proposal.action.is_actionable()) else { return };
         *operations.entry(proposal.reason.name()).or_default() += 1;
-        self.budgets[leader].take(&self.settings, self.now);
+        self.budgets[leader].take(&self.settings, self.now, cost);
         let needed = matches!(proposal.reason, Reason::MemberLost { .. } | Reason::BelowTarget { .. });
-        self.begin(group, proposal.action, needed);
+        self.begin(group, proposal.action, needed, cost);
     }
 
-    fn begin(&mut self, group: usize, action: Action, needed: bool) {
+    fn begin(&mut self, group: usize, action: Action, needed: bool, cost: Cost) {
         self.groups[group].memory.started();
         let takes = match &action {
             Action::ChangeMembers { add, .. } => {
@@ -333,6 +334,7 @@ impl Cluster {
                 };
                 if add.iter().any(full) {
                     self.rejected += 1;
+                    self.budgets[self.groups[group].leader].refund(&self.settings, cost);
                     self.groups[group].memory.ended(Outcome::Rejected, &self.settings, self.now, &mut self.rng);
                     return;
                 }

@@ -332,6 +332,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl nodes --load",
     ),
     (
+        "balancing",
+        "Some nodes have more than their share, for example because a node has joined or restarted.",
+        "Wait: the policies pace the moves to protect clients. Watch the progress:",
+        "scatterctl nodes",
+    ),
+    (
         "spare_node",
         "A node takes load only through the replicas that it hosts.",
         "A group needs three nodes, so add nodes in multiples of three. Watch the load spread:",

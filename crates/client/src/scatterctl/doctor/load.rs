@@ -1,5 +1,5 @@
 //! The informational notes that `scatterctl doctor` prints about load: shedding, saturated nodes, the reasons why idle
-//! nodes cannot take over their load, and hot keys.
+//! nodes cannot take over their load, hot keys, and the progress of balancing.
 //!
 //! A saturated cluster still works, so these notes do not change the exit code.
 
@@ -17,6 +17,7 @@ pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
     let mut notes = Findings::default();
     let running = nodes.iter().filter(|node| node["state"] != "dead" && node["state"] != "unreachable");
     running.clone().for_each(|node| note_shedding(node, &mut notes));
+    note_balancing(running.clone(), &mut notes);
     let (saturated, others): (Vec<&Value>, Vec<&Value>) = running.partition(|node| node["load"]["saturated"] == true);
     // Do not count a node as overloaded if its bottleneck is a single hot key or partition. Spare capacity on other
     // nodes cannot relieve such a node.
@@ -68,6 +69,23 @@ fn saturation(node: &Value) -> String {
     };
     let text = format!("node {} is saturated, at {} of {resource}", cell(&node["id"]), percent(&load["permille"]));
     load["blocked"]["text"].as_str().map_or_else(|| text.clone(), |blocked| format!("{text}: {blocked}"))
+}
+
+/// Adds a note while nodes even out the cluster. Each of them estimates the whole remainder, so the highest one counts.
+fn note_balancing<'a>(nodes: impl Iterator<Item = &'a Value> + Clone, notes: &mut Findings) {
+    let left = |field: &str| {
+        nodes.clone().filter_map(|node| node["load"]["balancing"][field].as_u64()).max().filter(|left| *left > 0)
+    };
+    let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let parts = [
+        left("replicas").map(|count| counted(count, "replica")),
+        left("bytes").map(|bytes| format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30))),
+        left("leaderships").map(|count| counted(count, "leadership")),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    if !parts.is_empty() {
+        notes.add("balancing", format!("balancing is under way; left to move: about {}", parts.join(", ")), None, None);
+    }
 }
 
 fn note_shedding(node: &Value, notes: &mut Findings) {

@@ -3,7 +3,7 @@
 use super::fixture::{Fixture, member};
 use crate::group::Role;
 use crate::policy::{
-    Action, Busy, GroupLoad, Health, Measure, Outcome, Settings, SettingsError, Side, Switches, Usage,
+    Action, Busy, Cost, GroupLoad, Health, Measure, Outcome, Settings, SettingsError, Side, Switches, Usage,
 };
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -571,13 +571,13 @@ fn budget_reserves_half_for_repairs() {
     fixture.load.bytes = 8 << 30;
     fixture.decide_at(at(0), 1);
     for _ in 0..4 {
-        fixture.budget.take(&settings, at(5000));
+        fixture.budget.take(&settings, at(5000), Cost::Operation);
     }
     assert_eq!(fixture.decide_at(at(5001), 1), []);
     fixture.kill(3);
     assert_eq!(fixture.decide_at(at(5001), 1)[0].reason.name(), "member_lost");
     for _ in 0..4 {
-        fixture.budget.take(&settings, at(5001));
+        fixture.budget.take(&settings, at(5001), Cost::Operation);
     }
     assert_eq!(fixture.decide_at(at(5002), 1), []);
     assert_eq!(fixture.decide_at(at(5012), 1)[0].reason.name(), "member_lost");

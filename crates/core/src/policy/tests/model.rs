@@ -3,7 +3,7 @@
 
 use super::fixture::{descriptor, hint, member};
 use crate::policy::{
-    Action, Budget, Busy, Damping, GroupFacts, GroupLoad, Health, HostId, Neighbour, NodeHint, Nodes, Outcome,
+    Action, Budget, Busy, Cost, Damping, GroupFacts, GroupLoad, Health, HostId, Neighbour, NodeHint, Nodes, Outcome,
     Proposal, RoundTrips, Settings, Side, Situation, decide,
 };
 use crate::rng::Rng;
@@ -231,13 +231,14 @@ impl Model {
             self.check(index, facts.busy, nodes, proposal);
         }
         let first = proposals.into_iter().next().filter(|proposal| proposal.action.is_actionable());
+        let cost = first.as_ref().map(|proposal| Cost::of(&situation, proposal));
         let (now, settings) = (self.now, self.settings.clone());
         let group = &mut self.ring[index];
         group.memory = memory;
         let Proposal { action, reason } = first?;
         group.memory.started();
         if let Some(node) = self.nodes.get_mut(&group.leader) {
-            node.budget.take(&settings, now);
+            node.budget.take(&settings, now, cost?);
         }
         self.history.push((now, group.id, action.clone(), reason.name()));
         self.begin(index, action.clone());
