@@ -79,7 +79,7 @@ fn note_balancing<'a>(nodes: impl Iterator<Item = &'a Value> + Clone, notes: &mu
     let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let parts = [
         left("replicas").map(|count| counted(count, "replica")),
-        left("bytes").map(|bytes| format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30))),
+        left("bytes").map(super::size),
         left("leaderships").map(|count| counted(count, "leadership")),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();

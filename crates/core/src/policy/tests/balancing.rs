@@ -5,13 +5,13 @@
 
 use super::fixture::{descriptor, hint, member};
 use super::proximity::round_trip;
-use crate::group::{Link, Links};
+use crate::group::{Link, Links, Member, Role};
 use crate::policy::capacity::{estimate, is_less_busy, unreported_work};
 use crate::policy::plan::Movable;
 use crate::policy::traffic::GroupWork;
 use crate::policy::{
-    Blocked, Boundary, Busy, Command, GroupLoad, Host, LedGroup, NodeHint, Nodes, Outcome, POLL_INTERVAL, Reason,
-    ReplicaCounters, RoundTrips, Runner, SAMPLES, Sampler, Settings, Traffic, Usage,
+    Blocked, Boundary, Busy, Command, GroupLoad, Health, Host, LedGroup, NodeHint, Nodes, Outcome, POLL_INTERVAL,
+    Reason, ReplicaCounters, RoundTrips, Runner, SAMPLES, Sampler, Settings, Traffic, Usage,
 };
 use crate::ring::{Key, KeyRange, Position};
 use crate::rng::Rng;
@@ -39,6 +39,7 @@ struct Node {
     is_old_release: bool,
     /// True if the node still reports the work of a time with a third of the load.
     lags: bool,
+    health: Health,
     load: f64,
     totals: BTreeMap<GroupId, [f64; 3]>,
     hints: VecDeque<NodeHint>,
@@ -48,6 +49,7 @@ struct Group {
     id: GroupId,
     range: KeyRange,
     members: BTreeSet<NodeId>,
+    learners: Vec<NodeId>,
     leader: NodeId,
     running: Option<(Instant, Command)>,
 }
@@ -79,7 +81,8 @@ struct View<'a> {
 }
 
 fn link(group: &Group) -> Link {
-    let members = group.members.iter().map(|node| member(node.0)).collect();
+    let learners = group.learners.iter().map(|node| Member { role: Role::Learner, ..member(node.0) });
+    let members = group.members.iter().map(|node| member(node.0)).chain(learners).collect();
     Link { range: group.range.clone(), ..descriptor(group.id.0, members).link() }
 }
 
@@ -156,6 +159,7 @@ impl Cluster {
             id: GroupId(1),
             range: KeyRange::whole(),
             members,
+            learners: Vec::new(),
             leader: NodeId(1),
             running: None,
         });
@@ -172,6 +176,7 @@ impl Cluster {
                 round_trips: Vec::new(),
                 is_old_release: false,
                 lags: false,
+                health: Health::Alive,
                 load: 0.0,
                 totals: BTreeMap::new(),
                 hints: VecDeque::new(),
@@ -248,6 +253,7 @@ impl Cluster {
                 _ => false,
             };
             node.hints.push_front(NodeHint {
+                health: node.health,
                 zone: node.zone.clone(),
                 round_trips: node.round_trips.clone(),
                 load_permille: if node.is_old_release { 50 } else { load_permille },
@@ -300,6 +306,7 @@ impl Cluster {
                 assert!(remove.iter().all(|node| group.members.remove(node)));
                 assert!(add.iter().all(|(node, _)| group.members.insert(*node)));
                 assert_eq!(group.members.len(), 3);
+                group.learners.clear();
                 if remove.contains(&leader) {
                     group.leader = *group.members.iter().nth(self.rng.next() as usize % 3).unwrap();
                 }
@@ -311,9 +318,8 @@ impl Cluster {
             Command::Cut { boundary: Boundary::At(at), from: None, .. } => {
                 assert!(group.range.contains(&at) && at != group.range.start);
                 let range = KeyRange { start: at.clone(), end: std::mem::replace(&mut group.range.end, at) };
-                let members = group.members.clone();
-                self.groups
-                    .insert(index + 1, Group { id: GroupId(self.rng.next()), range, members, leader, running: None });
+                let (id, members, learners) = (GroupId(self.rng.next()), group.members.clone(), Vec::new());
+                self.groups.insert(index + 1, Group { id, range, members, learners, leader, running: None });
             }
             Command::Merge if may_merge => self.groups[index].range.end = self.groups.remove(next).range.end,
             Command::Merge | Command::Cut { .. } => outcome = Outcome::Failed,
@@ -381,6 +387,59 @@ fn new_nodes_take_an_even_part_in_disjoint_member_sets() {
         assert_eq!(cluster.member_sets().len() as u64, count / 3, "{}", cluster.describe());
         assert!(cluster.groups.len() as u64 <= count + 3, "{}", cluster.describe());
         cluster.assert_calm();
+    }
+}
+
+/// Adds six nodes to three, and returns when the plan has started its first split.
+fn growing(seed: u64) -> Cluster {
+    let mut cluster = Cluster::new(seed);
+    cluster.run(10);
+    cluster.grow_to(9);
+    while cluster.moves.is_empty() {
+        cluster.run(1);
+    }
+    cluster
+}
+
+#[test]
+fn a_plan_outlasts_a_brief_suspicion() {
+    for seed in SEEDS {
+        let mut cluster = growing(seed);
+        cluster.node(2).health = Health::Suspect;
+        cluster.node(2).hints.clear();
+        cluster.run(1);
+        cluster.node(2).health = Health::Alive;
+        cluster.run(9);
+        assert_eq!((cluster.groups.len(), cluster.member_sets().len()), (3, 3), "{}", cluster.describe());
+    }
+}
+
+#[test]
+fn a_failed_move_is_retried_with_its_learners() {
+    for seed in SEEDS {
+        let mut cluster = growing(seed);
+        cluster.run(1);
+        let copies = |group: &&mut Group| matches!(group.running, Some((_, Command::ChangeMembers { .. })));
+        let group = cluster.groups.iter_mut().find(copies).unwrap();
+        let Some((_, Command::ChangeMembers { add, .. })) = group.running.take() else { unreachable!() };
+        group.learners = add.into_iter().map(|(node, _)| node).collect();
+        let (now, group) = (cluster.now, group.id);
+        cluster.node(1).runner.ended(now, group, Outcome::Failed);
+        cluster.run(9);
+        assert_eq!((cluster.groups.len(), cluster.member_sets().len()), (3, 3), "{}", cluster.describe());
+    }
+}
+
+#[test]
+fn the_plan_of_a_deposed_leader_does_not_delay_its_successor() {
+    for seed in SEEDS {
+        let mut cluster = growing(seed);
+        for group in &mut cluster.groups {
+            (group.leader, group.running) = (NodeId(2), None);
+            cluster.nodes.get_mut(&NodeId(1)).unwrap().runner.ended(cluster.now, group.id, Outcome::Failed);
+        }
+        cluster.run(28);
+        assert_eq!(cluster.member_sets().len(), 3, "{}", cluster.describe());
     }
 }
 
