@@ -15,7 +15,7 @@ use scatter_protocol::ring::Key;
 use scatter_protocol::scan::{Page, Rows, Scan};
 use scatter_protocol::txn::{Transaction, TxnResult};
 use scatter_protocol::types::{ClusterId, ConfigurationVersion, GroupId, RangeVersion, Version};
-use scatter_protocol::watch::WatchSpec;
+use scatter_protocol::watch::{Abbreviation, Cursor, WatchSpec};
 use scatter_service::WriteOutcome;
 use std::borrow::Cow;
 use std::future::Future;
@@ -80,6 +80,14 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Estimates the number of groups that a watch of `spec` polls. The result is at least 1.
     fn watched_groups(&self, spec: &WatchSpec) -> usize;
+
+    /// Returns the cursor that `short` stands for, or the default cursor if one of its boundaries is gone.
+    fn expand_cursor(
+        &self,
+        short: &Abbreviation,
+        spec: &WatchSpec,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Cursor, Failure>> + Send;
 
     /// Starts a watch. The stream must use bounded memory while it is not polled.
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents;

@@ -176,6 +176,7 @@ fn created(CutReply { cut, cluster }: &CutReply, kind: CutKind, ttl: Duration) -
         "cluster": cluster.to_string(),
     });
     if kind == CutKind::MarkOnly {
+        document["starts"] = cut.parts.iter().map(|part| part.cursor.from.to_string()).collect();
         let mut response = reply::json(format!("{document}\n").into_bytes());
         *response.status_mut() = StatusCode::CREATED;
         return response;

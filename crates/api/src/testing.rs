@@ -21,7 +21,7 @@ use scatter_protocol::session::SessionInfo;
 use scatter_protocol::time::LogTime;
 use scatter_protocol::txn::{Action, Branch, KeyRow, OpResult, Test, Transaction, TxnResult};
 use scatter_protocol::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion, Slot, Version};
-use scatter_protocol::watch::{Event, WatchSpec};
+use scatter_protocol::watch::{Abbreviation, Cursor, Event, WatchSpec};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -291,6 +291,15 @@ impl Backend for MemoryBackend {
     /// Pretends that the ring has five groups, and that no partition is split.
     fn watched_groups(&self, spec: &WatchSpec) -> usize {
         if spec.scan().bounds().is_some() { 1 } else { 5 }
+    }
+
+    async fn expand_cursor(
+        &self,
+        short: &Abbreviation,
+        spec: &WatchSpec,
+        _deadline: Instant,
+    ) -> Result<Cursor, Failure> {
+        Ok(short.expand(spec, std::iter::empty()).unwrap_or_default())
     }
 
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {

@@ -19,7 +19,7 @@ use query::WatchQuery;
 use scatter_auth::Caller;
 use scatter_protocol::scan::Scan;
 use scatter_protocol::types::ClusterId;
-use scatter_protocol::watch::{Event, EventKind, Start, WatchSpec};
+use scatter_protocol::watch::{Abbreviation, Event, EventKind, Start, WatchSpec};
 use scatter_service::http::{Body, HttpSettings, events};
 use scatter_service::{Kind, Problem, Shutdown};
 use std::sync::Arc;
@@ -46,6 +46,8 @@ struct Watch<B> {
     shared: Arc<Shared<B>>,
     cluster: ClusterId,
     spec: WatchSpec,
+    /// See [`WatchQuery::is_span`].
+    is_span: bool,
     keys: WatchedKeys,
     permit: WatchPermit,
 }
@@ -96,15 +98,22 @@ impl<B: Backend> Watches<B> {
         let Shared { backend, settings, limits, .. } = &*self.0;
         let query = WatchQuery::parse(head.uri.query(), &head.headers)?;
         let deadline = Instant::now() + Headers::parse(&head.headers)?.timeout(settings)?;
-        let (spec, keys) = (query.spec.clone(), WatchedKeys::of(query.spec.scan()));
+        let (spec, is_span) = (query.spec.clone(), query.is_span);
+        // A span can pair permitted keys with the hash of any partition.
+        let keys = if is_span { WatchedKeys::Range(Scan::all()) } else { WatchedKeys::of(spec.scan()) };
         caller.precheck(keys.permission())?;
         let failed = |failure| reply::failure(failure, Access::Read);
         let cluster = backend.cluster(deadline).await.map_err(failed)?;
         let permit = limits.admit(&caller, &spec, backend.watched_groups(&spec), head.extensions.get().copied())?;
-        let start = query.start(cluster)?;
+        let mut start = query.start(cluster)?;
+        if let Start::After(cursor) = &mut start
+            && let Some(short) = Abbreviation::of(cursor, &spec)
+        {
+            *cursor = backend.expand_cursor(&short, &spec, deadline).await.map_err(failed)?;
+        }
         let resumed = if let Start::After(cursor) = &start { Some(Arc::new(cursor.clone())) } else { None };
         let mut events = backend.watch(caller.authorize(WatchRequest { spec: spec.clone(), start })?);
-        let watch = Arc::new(Watch { shared: Arc::clone(&self.0), cluster, spec, keys, permit });
+        let watch = Arc::new(Watch { shared: Arc::clone(&self.0), cluster, spec, is_span, keys, permit });
         let first = tokio::select! {
             biased;
             problem = watch.ended(&caller) => return Err(problem),

@@ -22,7 +22,7 @@ use scatter_protocol::ring::Position;
 use scatter_protocol::scan::Page;
 use scatter_protocol::txn::{OpErrorKind, TxnResult};
 use scatter_protocol::types::ClusterId;
-use scatter_protocol::watch::{MAX_GROUPS, WatchSpec};
+use scatter_protocol::watch::{Abbreviation, Cursor, MAX_GROUPS, WatchSpec, is_before};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -143,7 +143,16 @@ impl Backend for ClientBackend {
     }
 
     fn watched_groups(&self, spec: &WatchSpec) -> usize {
-        count_parts(spec, self.client.ring().routes().iter().map(|route| &route.range.start))
+        count_parts(spec, self.client.ring().routes(), |route| &route.range.start)
+    }
+
+    async fn expand_cursor(
+        &self,
+        short: &Abbreviation,
+        spec: &WatchSpec,
+        deadline: Instant,
+    ) -> Result<Cursor, Failure> {
+        self.client.expand_cursor(short, spec, time_left(deadline)).await.map_err(watch_failure)
     }
 
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {
@@ -252,11 +261,11 @@ fn txn_failure(error: TxnError) -> Failure {
     Failure::rejected(reason, detail)
 }
 
-/// Returns the number of parts into which the groups' boundaries cut a watched range.
-fn count_parts<'a>(spec: &WatchSpec, boundaries: impl Iterator<Item = &'a Position>) -> usize {
-    let from = spec.scan().edge();
-    let leaves_a_range = |at: &Position| WatchSpec::new(spec.scan().cut_at(at.clone()), false).is_ok();
-    1 + boundaries.filter(|at| **at > from && leaves_a_range(at)).take(MAX_GROUPS).count()
+/// Returns the number of parts into which the starts of `groups`, in ring order, cut a watched range.
+fn count_parts<G>(spec: &WatchSpec, groups: &[G], start: impl Fn(&G) -> &Position) -> usize {
+    let (from, to) = spec.scan().span();
+    let later = &groups[groups.partition_point(|group| *start(group) <= from)..];
+    1 + later.partition_point(|group| is_before(start(group), to.as_ref())).min(MAX_GROUPS)
 }
 
 fn watch_failure(error: WatchFailure) -> Failure {
@@ -380,6 +389,9 @@ mod tests {
     fn only_boundaries_inside_a_range_add_parts() {
         let boundaries = [0, 1, 2, 3].map(|index| Scan::segment(index, 4).unwrap().edge());
         let scans = [Scan::prefix("a").unwrap(), Scan::segment(0, 2).unwrap(), Scan::prefix("a/").unwrap()];
-        assert_eq!(scans.map(|scan| count_parts(&WatchSpec::new(scan, false).unwrap(), boundaries.iter())), [4, 2, 1]);
+        assert_eq!(
+            scans.map(|scan| count_parts(&WatchSpec::new(scan, false).unwrap(), &boundaries, |at| at)),
+            [4, 2, 1]
+        );
     }
 }

@@ -15,7 +15,7 @@ use scatter_client::range::Snapshot;
 use scatter_core::scan::{Page, PageLimits};
 use scatter_core::txn::TxnResult;
 use scatter_core::types::{ClusterId, GroupId, Version};
-use scatter_core::watch::WatchSpec;
+use scatter_core::watch::{Abbreviation, Cursor, WatchSpec};
 use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
 use scatter_service::trace::{self, Annotation};
 use scatter_wire::ReplyBody;
@@ -175,6 +175,15 @@ impl Backend for NodeBackend {
 
     fn watched_groups(&self, spec: &WatchSpec) -> usize {
         self.routed.watched_groups(spec)
+    }
+
+    async fn expand_cursor(
+        &self,
+        short: &Abbreviation,
+        spec: &WatchSpec,
+        deadline: Instant,
+    ) -> Result<Cursor, Failure> {
+        self.routed.expand_cursor(short, spec, deadline).await
     }
 
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {

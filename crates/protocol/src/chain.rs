@@ -54,6 +54,11 @@ impl Rounds {
         Self { round: 0, last, is_live: vec![false; segments], gap: None }
     }
 
+    /// Divides the ring into other segments. The caller must drop all watch requests, and send new ones.
+    pub fn set_segments(&mut self, segments: usize) {
+        self.is_live = vec![false; segments];
+    }
+
     /// Returns the token for the events of a watch request. Call this before sending the request.
     #[must_use]
     pub const fn open(&self, segment: usize) -> Stream {

@@ -182,7 +182,9 @@ pub(super) fn schemas() -> [(&'static str, Value); 3] {
         },
     });
     let shared = ["version", "mark", "time", "cluster"];
-    let properties: Value = shared.into_iter().map(|name| (name, cut["properties"][name].clone())).collect();
+    let mut properties: Value = shared.into_iter().map(|name| (name, cut["properties"][name].clone())).collect();
+    let start = text("A ring position in hexadecimal at which the ring or a group starts.");
+    properties["starts"] = json!({ "type": "array", "items": start });
     let mark = json!({ "type": "object", "required": shared, "properties": properties });
     [("Cut", cut), ("CutPart", part), ("Mark", mark)]
 }

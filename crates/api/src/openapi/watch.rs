@@ -22,6 +22,7 @@ pub fn watch_path() -> Value {
         text("start", "The inclusive start of a range within one partition, as in a scan."),
         text("end", "The exclusive end of that range."),
         text("segment", "Watches one of several equal slices of the ring, such as 0/16 to 15/16."),
+        text("span", "Watches the ring positions FROM-TO, in hexadecimal. An empty bound is an end of the ring."),
         optional("keys_only", "Omits the values.", json!({ "type": "boolean", "default": false })),
         optional("from", "With `state`, the watch begins with `reset` and the current keys.", from),
         text("cursor", "Resumes after the event with this ID. Takes precedence over `from`."),
@@ -40,7 +41,7 @@ pub fn watch_path() -> Value {
             optional_headers: &["Scatter-Watch-Format"],
         },
         problem(400, "A parameter is malformed, or the event ID is corrupt or belongs to another range or cluster."),
-        problem(413, "The range spans too many groups. Watch it in segments."),
+        problem(413, "The range spans too many groups. Watch it in several parts."),
         problem(500, "The server failed."),
         retryable_problem(503, "The watch cannot start at the moment, or exceeds the limit named in the detail."),
     ]);

@@ -1,28 +1,29 @@
 //! Encodes the events of a watch as server-sent events.
 
+use super::Watch;
 use crate::scan::{ROW_OVERHEAD_BYTES, Writer};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::scan::Row;
-use scatter_protocol::types::ClusterId;
-use scatter_protocol::watch::{Change, ChangeKind, Cursor, Event, EventKind, Parts, WatchSpec};
+use scatter_protocol::watch::{Change, ChangeKind, Cursor, Event, EventKind, Parts};
 
 /// The size of a `data` line with several changes, because common line readers fail at 64 KiB. More changes become
 /// several events. Several lines in one event would break the clients that parse each line.
 const MAX_LINE_BYTES: usize = 63 << 10;
 
 /// Returns the event ID of a cursor.
-pub(super) fn id(cursor: &Cursor, cluster: ClusterId, spec: &WatchSpec) -> String {
-    URL_SAFE_NO_PAD.encode(cursor.encode(cluster, spec))
+pub(super) fn id<B>(cursor: &Cursor, Watch { cluster, spec, is_span, .. }: &Watch<B>) -> String {
+    let cursor = if *is_span { cursor } else { &cursor.abbreviated(spec) };
+    URL_SAFE_NO_PAD.encode(cursor.encode(*cluster, spec))
 }
 
 /// Returns the text of an event that follows the cursor `before`. Watchers that share the event share its text.
-pub(super) fn text(event: &Event, before: Option<&Cursor>, cluster: ClusterId, spec: &WatchSpec) -> Bytes {
+pub(super) fn text<B>(event: &Event, before: Option<&Cursor>, watch: &Watch<B>) -> Bytes {
     let build = || {
         let mut out = Writer::with_capacity(ROW_OVERHEAD_BYTES + event.weight());
-        let id = |cursor: &Cursor| id(cursor, cluster, spec);
+        let id = |cursor: &Cursor| id(cursor, watch);
         let attributes = (0..).map(|index| event.attributes(index));
         render(&mut out, event.kind, &id(&event.cursor), event.changes.iter().zip(attributes));
         let is_large = out.offset() > MAX_LINE_BYTES && event.changes.len() > 1;
@@ -51,7 +52,8 @@ pub(super) fn text(event: &Event, before: Option<&Cursor>, cluster: ClusterId, s
         }
         out.finish().into_boxed_slice().into()
     };
-    event.rendered.get_or_init(build).clone()
+    // A span can share its events with a segment or a prefix, whose IDs differ.
+    if watch.is_span { build() } else { event.rendered.get_or_init(build).clone() }
 }
 
 fn render<'a>(

@@ -145,7 +145,7 @@ impl<B: Backend> WatchStream<B> {
             metrics.watch_events.increment(0);
         }
         let before = self.delivered.replace(Arc::clone(&event.cursor));
-        render::text(event, before.as_deref(), self.watch.cluster, &self.watch.spec)
+        render::text(event, before.as_deref(), &self.watch)
     }
 }
 
@@ -162,7 +162,7 @@ impl<B: Backend> EventSource for WatchStream<B> {
                 Poll::Ready(Ok(event)) => self.render(&event),
                 Poll::Ready(Err(problem)) => {
                     self.phase = Phase::Closed;
-                    let id = self.delivered.as_ref().map(|at| render::id(at, self.watch.cluster, &self.watch.spec));
+                    let id = self.delivered.as_ref().map(|at| render::id(at, &self.watch));
                     events::closed(id.as_deref(), problem)
                 }
                 Poll::Pending => {

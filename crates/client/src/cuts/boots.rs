@@ -1,15 +1,21 @@
 //! Identifies running node processes, so that a continuous backup notices a restart of the whole cluster.
 
 use crate::Client;
+use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use scatter_protocol::ring::Position;
 use scatter_protocol::types::NodeId;
-use std::collections::BTreeSet;
+use scatter_wire::{Boundary, ClientBody, ReplyBody};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// The number of members to ask. All gateways choose those with the lowest IDs.
 const MAX_BOOTS: usize = 16;
+
+/// The number of its groups that a member is asked about, until it knows a leader.
+const MAX_LOOKUPS: usize = 8;
 
 /// The longest wait for further replies after the first.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,14 +24,14 @@ impl Client {
     /// Returns the boot nonces of some members that reply now, and know a leader.
     #[doc(hidden)]
     pub async fn boots(&self, timeout: Duration) -> Vec<u64> {
-        let members: BTreeSet<NodeId> = self
-            .ring()
-            .routes()
-            .iter()
-            .flat_map(|route| route.configuration.members.iter().map(|member| member.node))
-            .collect();
+        let (ring, mut members) = (self.ring(), BTreeMap::<NodeId, Vec<&Position>>::new());
+        for route in ring.routes() {
+            for member in &route.configuration.members {
+                members.entry(member.node).or_default().push(&route.range.start);
+            }
+        }
         let mut replies: FuturesUnordered<_> =
-            members.into_iter().take(MAX_BOOTS).map(|node| self.boot(node)).collect();
+            members.iter().take(MAX_BOOTS).map(|(node, starts)| self.boot(*node, starts)).collect();
         let (mut boots, mut deadline) = (Vec::new(), Instant::now() + timeout);
         while let Ok(Some(reply)) = timeout_at(deadline, replies.next()).await {
             if let Some(boot) = reply {
@@ -36,12 +42,20 @@ impl Client {
         boots
     }
 
-    async fn boot(&self, node: NodeId) -> Option<u64> {
+    async fn boot(&self, node: NodeId, starts: &[&Position]) -> Option<u64> {
         let connection = self.shared.nodes.connect(node).await.ok()?;
         // An open connection alone does not prove that the process still runs.
-        let description = self.shared.describe(&connection).await.ok()?;
-        // A node that starts on a rolled-back disk replies too, and resumes once its witnesses are rolled back. Its
-        // process would link the two histories. It hears of no leader while it is starting or held.
-        description.descriptors.iter().any(|group| group.leader.is_some()).then(|| connection.identity().nonce)
+        for start in starts.iter().step_by(starts.len().div_ceil(MAX_LOOKUPS)) {
+            let body = ClientBody::Locate { position: Boundary::new(Position::clone(start))? };
+            let request = connection.request(body, DESCRIBE_TIMEOUT.as_millis() as u32, NO_FORWARDING);
+            let reply = tokio::time::timeout(DESCRIBE_TIMEOUT, request).await;
+            let Ok(Ok(ReplyBody::Located { descriptors })) = reply else { return None };
+            // A node that starts on a rolled-back disk replies too, and resumes once its witnesses are rolled back. Its
+            // process would link the two histories. It hears of no leader while it is starting or held.
+            if descriptors.iter().any(|group| group.leader.is_some()) {
+                return Some(connection.identity().nonce);
+            }
+        }
+        None
     }
 }

@@ -12,6 +12,7 @@ mod loss_model;
 mod releases;
 mod replicas;
 mod restore_points;
+mod ring_size;
 mod timeouts;
 
 use crate::admin_api::{list, query};
@@ -166,6 +167,7 @@ async fn examine(
     releases::check_held_level(statuses, notes);
     domains::check(groups, nodes, notes);
     founders::check(nodes, statuses, notes);
+    ring_size::check(groups, notes);
     lifetimes::check(groups, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });

@@ -12,7 +12,8 @@ use scatter_protocol::codec::{Decode as _, Encode as _};
 use scatter_protocol::group::Member;
 use scatter_protocol::txn::TxnOutcome;
 use scatter_protocol::watch::{
-    FETCH_TIMEOUT, HistoryPage, HistoryRequest, Poll, PollReply, Query, Subscription, WatchLimits,
+    Abbreviation, Cursor, FETCH_TIMEOUT, HistoryPage, HistoryRequest, MAX_GROUPS, Poll, PollReply, Query, Subscription,
+    WatchLimits, WatchSpec, is_before,
 };
 use scatter_wire::{ClientBody, ReplyBody};
 use std::sync::Arc;
@@ -102,6 +103,34 @@ impl Shared {
 }
 
 impl Client {
+    /// Returns the cursor that `short` stands for, or the default cursor if one of its boundaries is gone. This method
+    /// is not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn expand_cursor(
+        &self,
+        short: &Abbreviation,
+        spec: &WatchSpec,
+        timeout: Option<Duration>,
+    ) -> Result<Cursor, WatchFailure> {
+        let ((mut from, to), deadline, ring) = (spec.scan().span(), self.deadline(timeout), self.ring());
+        // The cache also has groups that were merged recently.
+        let bounds = ring.groups().flat_map(|group| [&group.range.start, &group.range.end]);
+        let mut known = Vec::from_iter(bounds.filter(|at| from < **at && is_before(at, to.as_ref())).cloned());
+        if let Some(cursor) = short.expand(spec, known.iter()) {
+            return Ok(cursor);
+        }
+        // The cache may be outdated, so each group is asked where it ends.
+        for _ in 0..MAX_GROUPS {
+            let scan = spec.scan().cut_at(from);
+            let poll = Poll { scan, keys_only: true, query: Query::Start, confirm: true, wait_ms: 0 };
+            let end = self.shared.poll_until(&poll, deadline).await?.group_end;
+            let Some(end) = end.filter(|end| is_before(end, to.as_ref())) else { break };
+            known.push(end.clone());
+            from = end;
+        }
+        Ok(short.expand(spec, known.iter()).unwrap_or_default())
+    }
+
     /// Sends a node's request for watch history once. This method is not part of the stable interface.
     #[doc(hidden)]
     pub async fn fetch_history(&self, voter: &Member, request: HistoryRequest) -> Option<HistoryPage> {

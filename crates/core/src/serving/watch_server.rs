@@ -60,6 +60,8 @@ pub struct WatchServer<W, V> {
     limits: WatchLimits,
     /// The memory size of each feed that has subscriptions.
     feeds: BTreeMap<GroupId, usize>,
+    /// The same feeds in order of size. A full history evicts after every batch.
+    by_size: BTreeSet<(usize, GroupId)>,
     history_bytes: usize,
     next_expiry: Option<Instant>,
     backfills: Backfills,
@@ -77,6 +79,7 @@ impl<W, V> WatchServer<W, V> {
         let mut server = Self {
             limits: WatchLimits { retention: limits.retention.max(MIN_RETENTION), ..limits },
             feeds: BTreeMap::new(),
+            by_size: BTreeSet::new(),
             history_bytes: 0,
             next_expiry: None,
             backfills: Backfills::default(),
@@ -243,7 +246,7 @@ impl<W, V> WatchServer<W, V> {
 
     fn evict<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, now: Instant) {
         while let Some(excess @ 1..) = self.history_bytes.checked_sub(self.limits.history_bytes)
-            && let Some((&group, &bytes)) = self.feeds.iter().max_by_key(|(_, bytes)| **bytes)
+            && let Some(&(bytes, group)) = self.by_size.last()
         {
             if let Some(machine) = applier.machine_mut(group) {
                 machine.feed.shrink_to(bytes.saturating_sub(excess));
@@ -307,7 +310,10 @@ impl<W, V> WatchServer<W, V> {
 
     /// Starts the feed of a newly loaded replica and any due backfill, and updates the recorded size of the feed.
     fn track<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, group: GroupId, now: Instant) {
-        self.history_bytes -= self.feeds.remove(&group).unwrap_or(0);
+        if let Some(bytes) = self.feeds.remove(&group) {
+            self.history_bytes -= bytes;
+            self.by_size.remove(&(bytes, group));
+        }
         let Some(machine) = applier.machine_mut(group) else { return self.backfills.remove(group) };
         if !std::mem::replace(&mut machine.feed.is_started, true) {
             let floor = machine.state().revision.or_bug(Bug::FeedCompleteAfterSnapshot, || Version(0));
@@ -317,6 +323,7 @@ impl<W, V> WatchServer<W, V> {
         if machine.feed.is_subscribed() {
             self.history_bytes += machine.feed.bytes();
             self.feeds.insert(group, machine.feed.bytes());
+            self.by_size.insert((machine.feed.bytes(), group));
             self.next_expiry.get_or_insert(now.after(EXPIRY_INTERVAL));
         }
     }

@@ -8,7 +8,7 @@ use scatter_core::cut::{CutCursor, CutId};
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::Scan;
 use scatter_core::types::ClusterId;
-use scatter_core::watch::{Cursor, WatchSpec};
+use scatter_core::watch::{Abbreviation, Cursor, MAX_CURSOR_BYTES, WatchSpec};
 
 const CLUSTER: ClusterId = ClusterId(1);
 
@@ -41,8 +41,10 @@ fn check_watch(spec: &WatchSpec, input: &Bytes) {
     let Ok(forged) = Cursor::from_all(input.clone()) else { return };
     assert_eq!(forged.to_bytes(), input);
     if let Ok(cursor) = Cursor::decode(&forged.encode(CLUSTER, spec), CLUSTER, spec) {
-        // An oversized cursor is replaced by one that lists the range again.
-        assert!(cursor == forged || cursor == Cursor::default());
+        assert_eq!(cursor, forged);
+        let id = cursor.abbreviated(spec);
+        assert!(id.encode(CLUSTER, spec).len() <= MAX_CURSOR_BYTES);
+        drop(Abbreviation::of(&id, spec).and_then(|short| short.expand(spec, std::iter::empty())));
         let _ = cursor.at(&Position::first());
     }
 }

@@ -111,6 +111,14 @@ impl Position {
         Self(Bytes::new())
     }
 
+    /// Parses the hexadecimal form that `Display` writes.
+    #[must_use]
+    pub fn from_hex(text: &str) -> Option<Self> {
+        let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
+        let bytes = text.as_bytes().chunks(2).map(|pair| Some(digit(&pair[0])? * 16 + digit(pair.get(1)?)?));
+        bytes.collect::<Option<Bytes>>().filter(|bytes| bytes.len() <= MAX_POSITION_BYTES).map(Self)
+    }
+
     /// Like [`Key::detached`].
     #[doc(hidden)]
     pub fn detached(&self) -> Self {

@@ -7,7 +7,7 @@ use crate::types::{ClusterId, Version};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The maximum size of an encoded cursor. Its Base64 form has 4 KiB, which proxies accept in a header.
+/// The maximum size of the cursor in an event ID. Its Base64 form has 4 KiB, which proxies accept in a header.
 pub const MAX_CURSOR_BYTES: usize = 3 << 10;
 
 /// The maximum number of marks that a node accepts in a poll.
@@ -16,12 +16,18 @@ const MAX_MARKS: usize = 1_024;
 /// The first byte of an encoded cursor.
 const FORMAT: u8 = 1;
 
+/// The size of an encoded cursor's format, number of marks and checksum.
+const FRAME_BYTES: usize = 13;
+
+/// The maximum size of an encoded mark, without the bytes of its position.
+const MARK_BYTES: usize = 13;
+
 /// For each position, the revision through which its changes have been delivered. A position that has not been listed
 /// yet has no revision. The default cursor has none at all, and resumes with a reset.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cursor {
     /// Each revision applies from its position up to the next mark. The first mark is at the start of the ring.
-    marks: Vec<(Position, Option<Version>)>,
+    pub(super) marks: Vec<(Position, Option<Version>)>,
 }
 
 impl Default for Cursor {
@@ -43,25 +49,57 @@ impl Cursor {
         self.marks[self.marks.partition_point(|(from, _)| from <= position) - 1].1
     }
 
-    /// Encodes the cursor with a checksum that ties it to the cluster and the range. If the result would exceed
-    /// [`MAX_CURSOR_BYTES`], encodes the default cursor instead.
+    /// Encodes the cursor with a checksum that ties it to the cluster and the range. The size grows with the
+    /// number of groups in the range, by up to one key and 21 bytes each.
     #[must_use]
     pub fn encode(&self, cluster: ClusterId, spec: &WatchSpec) -> Vec<u8> {
         let mut bytes = Vec::from((FORMAT, self.marks.clone()).to_bytes());
         bytes.extend_from_slice(&checksum(&bytes, cluster, spec));
-        if bytes.len() > MAX_CURSOR_BYTES { Self::default().encode(cluster, spec) } else { bytes }
+        if self.marks.len() > MAX_MARKS { Self::default().encode(cluster, spec) } else { bytes }
     }
 
     /// Decodes a cursor. Even a forged cursor cannot widen the watch.
     pub fn decode(bytes: &[u8], cluster: ClusterId, spec: &WatchSpec) -> Result<Self, WatchError> {
         let (checked, sum) = bytes.split_last_chunk().ok_or(WatchError::Cursor)?;
-        if bytes.len() > MAX_CURSOR_BYTES || *sum != checksum(checked, cluster, spec) {
+        if *sum != checksum(checked, cluster, spec) {
             return Err(WatchError::Cursor);
         }
         match <(u8, Self)>::from_all(Bytes::copy_from_slice(checked)) {
             Ok((FORMAT, cursor)) if cursor.fits(spec) => Ok(cursor),
             Ok(_) | Err(_) => Err(WatchError::Cursor),
         }
+    }
+
+    /// Returns an upper bound on the size of [`Self::encode`].
+    #[doc(hidden)]
+    pub fn encoded_bytes(&self) -> usize {
+        FRAME_BYTES + self.marks.iter().map(|(at, _)| Self::boundary_bytes(at)).sum::<usize>()
+    }
+
+    /// Returns how much a boundary adds to [`Self::encoded_bytes`].
+    #[doc(hidden)]
+    pub fn boundary_bytes(at: &Position) -> usize {
+        MARK_BYTES + at.0.len()
+    }
+
+    /// Returns the cursor that agrees with each piece within its span. The spans must cover the ring in order.
+    #[doc(hidden)]
+    pub fn concatenated(pieces: &[(Span, Self)]) -> Self {
+        let mut marks = Vec::new();
+        for (span, cursor) in pieces {
+            marks.push((span.0.clone(), cursor.at(&span.0)));
+            marks.extend(cursor.inside(span));
+        }
+        marks.dedup_by_key(|(_, revision)| *revision);
+        Self { marks }
+    }
+
+    /// Checks marks that come from outside the process.
+    pub(super) fn from_marks(marks: Vec<(Position, Option<Version>)>) -> Option<Self> {
+        let is_valid = marks.len() <= MAX_MARKS
+            && marks.first().is_some_and(|(at, _)| at.0.is_empty())
+            && marks.is_sorted_by(|a, b| a.0 < b.0 && a.1 != b.1 && b.0.0.len() <= MAX_POSITION_BYTES);
+        is_valid.then_some(Self { marks })
     }
 
     /// Returns true if all boundaries are inside the range, and only the end of the range is unlisted.
@@ -81,9 +119,13 @@ impl Cursor {
 
     /// Returns a cursor that agrees with this one within `span`, and has no boundaries outside it.
     #[doc(hidden)]
-    pub fn within(&self, (from, to): &Span) -> Self {
-        let inside = self.marks.iter().filter(|(at, _)| at > from && is_before(at, to.as_ref())).cloned();
-        Self { marks: std::iter::once((Position::first(), self.at(from))).chain(inside).collect() }
+    pub fn within(&self, span: &Span) -> Self {
+        Self { marks: std::iter::once((Position::first(), self.at(&span.0))).chain(self.inside(span)).collect() }
+    }
+
+    fn inside(&self, (from, to): &Span) -> impl Iterator<Item = (Position, Option<Version>)> {
+        let later = &self.marks[self.marks.partition_point(|(at, _)| at <= from)..];
+        later.iter().take_while(|(at, _)| is_before(at, to.as_ref())).cloned()
     }
 
     /// Iterates over the spans that have one revision each.
@@ -144,10 +186,6 @@ impl Encode for Cursor {
 
 impl Decode for Cursor {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        let marks = Vec::<(Position, Option<Version>)>::decode(from)?;
-        let is_valid = marks.len() <= MAX_MARKS
-            && marks.first().is_some_and(|(at, _)| at.0.is_empty())
-            && marks.is_sorted_by(|a, b| a.0 < b.0 && a.1 != b.1 && b.0.0.len() <= MAX_POSITION_BYTES);
-        is_valid.then_some(Self { marks }).ok_or(DecodeError::Invalid("a watch cursor"))
+        Self::from_marks(Vec::decode(from)?).ok_or(DecodeError::Invalid("a watch cursor"))
     }
 }

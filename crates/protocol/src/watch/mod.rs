@@ -13,6 +13,7 @@
 //!
 //! `docs/internals/watches.md` gives the reasons and the proofs.
 
+mod abbreviation;
 mod cursor;
 mod event;
 mod history;
@@ -22,6 +23,7 @@ mod parts;
 mod shared;
 mod watcher;
 
+pub use abbreviation::Abbreviation;
 pub use cursor::{Cursor, MAX_CURSOR_BYTES};
 pub use event::{Change, ChangeKind, DeleteCause, Event, EventKind};
 pub use history::{HistoryPage, HistoryRequest, Piece};

@@ -75,10 +75,20 @@ pub(super) struct Point {
     pub(super) version: u64,
     /// The restore point has all writes that were acknowledged before this time.
     pub(super) requested_ms: u64,
-    /// For each segment of the ring, the cursor after the last change in the files.
+    /// For each equal segment of the ring, the cursor after the last change in the files.
     pub(super) cursors: Vec<String>,
+    /// The same for the spans that the follower has watched. Unlike `cursors`, these are exact in any ring.
+    #[serde(default)]
+    pub(super) spans: Vec<SpanCursor>,
     /// Node processes that were running after the changes up to `version` had arrived.
     pub(super) boots: Vec<String>,
+}
+
+/// A watch from `start`, in hexadecimal, to the start of the next one.
+#[derive(Serialize, Deserialize, Clone)]
+pub(super) struct SpanCursor {
+    pub(super) start: String,
+    pub(super) cursor: String,
 }
 
 /// The cut of a chain's full backup.

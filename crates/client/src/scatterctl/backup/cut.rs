@@ -15,6 +15,8 @@ use futures::FutureExt as _;
 use reqwest::header::{ACCEPT, HeaderName};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use scatter_client::MAX_PAGE_ROWS;
+use scatter_protocol::cut::MAX_HOLD;
+use scatter_protocol::ring::Position;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
@@ -32,13 +34,43 @@ const RENEWALS_PER_TTL: u32 = 6;
 const MAX_WAIT: Duration = Duration::from_secs(120);
 const WAIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The holds that are tried in turn without `--hold`.
-const DEFAULT_HOLD: Duration = Duration::from_millis(250);
-const LONGER_HOLDS: [Duration; 2] = [Duration::from_secs(1), scatter_protocol::cut::MAX_HOLD];
-/// The request timeout of a retry, as a multiple of its hold. A leader needs ten times the length of a pause to regain
+const HOLDS: [Duration; 3] = [Duration::from_millis(250), Duration::from_secs(1), MAX_HOLD];
+/// The request timeout for a longer hold, as a multiple of it. A leader needs ten times the length of a pause to regain
 /// its pause budget.
 const TIMEOUT_IN_HOLDS: u32 = 25;
 /// The maximum number of requests for a page whose body does not match its headers.
 const MAX_PAGE_ATTEMPTS: usize = 5;
+
+/// Chooses the hold of successive cuts and marks. Each interrupted attempt pauses writes in vain, so a request starts
+/// with the hold that the previous one has needed.
+pub(super) struct Hold {
+    /// The value of `--hold`.
+    fixed: Option<Duration>,
+    /// An index into [`HOLDS`].
+    step: Cell<usize>,
+}
+
+impl Hold {
+    pub(super) const fn new(fixed: Option<Duration>) -> Self {
+        Self { fixed, step: Cell::new(0) }
+    }
+
+    fn get(&self) -> Duration {
+        self.fixed.unwrap_or(HOLDS[self.step.get()])
+    }
+
+    /// Returns false if there is no longer hold.
+    fn lengthen(&self) -> bool {
+        let is_possible = self.fixed.is_none() && self.step.get() + 1 < HOLDS.len();
+        self.step.update(|step| step + usize::from(is_possible));
+        is_possible
+    }
+
+    /// Returns to a shorter hold if a whole request has taken less.
+    fn shorten(&self, elapsed: Duration) {
+        self.step.update(|step| step.min(HOLDS.partition_point(|hold| *hold <= elapsed)));
+    }
+}
 
 #[derive(Deserialize)]
 pub(super) struct Cut {
@@ -47,7 +79,7 @@ pub(super) struct Cut {
     mark: bool,
     version: u64,
     time: Time,
-    cluster: String,
+    pub(super) cluster: String,
     pub(super) parts: Vec<Part>,
     #[serde(skip, default = "Instant::now")]
     pub(super) taken: Instant,
@@ -62,6 +94,8 @@ pub(super) struct Cut {
 #[derive(Deserialize)]
 pub(super) struct Part {
     pub(super) cursor: String,
+    #[serde(default)]
+    start: String,
     keys: u64,
     bytes: u64,
 }
@@ -77,15 +111,21 @@ impl Cut {
     /// If this future is dropped, the server frees the cut, or the cut expires.
     pub(super) async fn take(remote: &Remote, options: &Create, ttl: Duration) -> Result<Self, Failure> {
         let prefix = format!("/v1/cuts?ttl={}s&", ttl.as_secs());
-        let cut = pause(remote, &prefix, options.hold, !options.dry_run, |cut: &Self| !cut.parts.is_empty()).await?;
+        let cut =
+            pause(remote, &prefix, &Hold::new(options.hold), !options.dry_run, |cut: &Self| !cut.parts.is_empty())
+                .await?;
         Ok(Self { ttl: ttl.into(), ..cut })
     }
 
     /// Takes a cut whose version is a [`Mark`].
-    pub(super) async fn take_marked(remote: &Remote, hold: Option<Duration>) -> Result<Self, Failure> {
+    pub(super) async fn take_marked(remote: &Remote, hold: &Hold) -> Result<Self, Failure> {
         let prefix = format!("/v1/cuts?mark=true&ttl={}s&", TTL.as_secs());
         let cut = pause(remote, &prefix, hold, true, |cut: &Self| cut.mark && !cut.parts.is_empty()).await;
         Ok(Self { ttl: TTL.into(), ..cut.map_err(explain_old_gateway)? })
+    }
+
+    pub(super) fn boundaries(&self) -> Vec<Position> {
+        self.parts.iter().filter_map(|part| Position::from_hex(&part.start)).collect()
     }
 
     /// Returns the summary with the server's estimates of the number and uncompressed size of the keys.
@@ -180,10 +220,16 @@ impl Cut {
 pub(super) struct Mark {
     pub(super) version: u64,
     pub(super) cluster: String,
+    starts: Option<Vec<String>>,
 }
 
 impl Mark {
-    pub(super) async fn take(remote: &Remote, hold: Option<Duration>) -> Result<Self, Failure> {
+    /// Returns the boundaries of the groups, unless the gateway is too old to watch spans.
+    pub(super) fn boundaries(&self) -> Option<Vec<Position>> {
+        self.starts.as_ref()?.iter().map(|start| Position::from_hex(start)).collect()
+    }
+
+    pub(super) async fn take(remote: &Remote, hold: &Hold) -> Result<Self, Failure> {
         pause(remote, "/v1/marks?", hold, false, |_: &Self| true).await.map_err(explain_missing_route)
     }
 }
@@ -217,23 +263,26 @@ fn upgrade_needed(failure: &Failure) -> Failure {
 async fn pause<T: DeserializeOwned>(
     remote: &Remote,
     prefix: &str,
-    max_hold: Option<Duration>,
+    hold: &Hold,
     outlasts_outage: bool,
     is_valid: fn(&T) -> bool,
 ) -> Result<T, Failure> {
-    let mut longer_holds = LONGER_HOLDS.into_iter().filter(|_| max_hold.is_none());
-    let (mut hold, mut client, mut waiting_since) = (max_hold.unwrap_or(DEFAULT_HOLD), remote.clone(), None);
+    let (started, first, mut waiting_since) = (Instant::now(), hold.get(), None);
     loop {
-        let failure = match pause_once(&client, prefix, hold, is_valid).await {
-            Ok(reply) => return Ok(reply),
+        let is_longer = hold.step.get() > 0;
+        let client = if is_longer { &remote.with_default_timeout(hold.get() * TIMEOUT_IN_HOLDS) } else { remote };
+        let failure = match pause_once(client, prefix, hold.get(), is_valid).await {
+            Ok(reply) => {
+                if hold.get() == first {
+                    hold.shorten(started.elapsed());
+                }
+                return Ok(reply);
+            }
             Err(failure) => failure,
         };
         let problem = failure.problem.as_ref();
-        if problem.is_some_and(Problem::needs_more_time)
-            && let Some(longer) = longer_holds.next()
-        {
-            print_stderr(&format!("retrying with --hold {longer:?}: {}", failure.text));
-            (hold, client) = (longer, remote.with_default_timeout(longer * TIMEOUT_IN_HOLDS));
+        if problem.is_some_and(Problem::needs_more_time) && hold.lengthen() {
+            print_stderr(&format!("retrying with --hold {:?}: {}", hold.get(), failure.text));
             continue;
         }
         let is_outage = failure.exit == Exit::Unavailable && !problem.is_some_and(Problem::is_upgrade_incomplete);

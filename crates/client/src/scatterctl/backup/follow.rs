@@ -1,18 +1,19 @@
 //! `scatterctl backup follow`: starts, continues and ends chains.
 
+mod layout;
 mod recorder;
 mod segment;
 mod uploads;
 
-pub(super) use segment::segment_path;
+pub(super) use layout::segment_path;
 
 use super::arguments::Follow;
 use super::catalog::MARKER;
 use super::chain::{self, Chain};
 use super::change_file::Base;
 use super::copy::copy;
-use super::cut::Cut;
-use super::manifest::{self, Defect};
+use super::cut::{Cut, Hold};
+use super::manifest::{self, Defect, Summary};
 use super::moment::Moment;
 use super::replay::RestorePoint;
 use super::signals::Signals;
@@ -25,6 +26,7 @@ use crate::remote::Remote;
 use crate::server::Effect;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use layout::Layout;
 use recorder::Recorder;
 use reqwest::{Method, StatusCode};
 use serde_json::json;
@@ -38,9 +40,6 @@ const REPORT_PATH: &str = "/v1/last-restore-point";
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A chain with this many change files gets a successor even before `--full-every`.
 const MAX_CHAIN_FILES: u32 = 50_000;
-/// The average number of groups in one watch. It leaves space for splits, and keeps the cursors short.
-const GROUPS_PER_SEGMENT: usize = 16;
-const MAX_SEGMENTS: usize = 64;
 /// The pause after a failed chain doubles between these bounds, because each attempt costs a full backup.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -51,7 +50,8 @@ pub(super) async fn follow(remote: &Remote, options: Follow) -> Result<(), Failu
     pin_mmap_threshold();
     let (mut signals, target) = (Signals::install()?, Store::open(&options.target)?);
     tempfile::tempfile().map_err(temporary_error)?;
-    let follower = Follower { remote, target, options, established: Cell::new(None), pause: Cell::new(MIN_PAUSE) };
+    let (hold, pause) = (Hold::new(options.hold), Cell::new(MIN_PAUSE));
+    let follower = Follower { remote, target, options, hold, established: Cell::new(None), pause };
     // A signal needs no cleanup, because each file appears atomically and after its predecessor.
     signals.guard(follower.run().map(Ok)).await.unwrap_or(Ok(()))
 }
@@ -80,6 +80,7 @@ struct Follower<'a> {
     remote: &'a Remote,
     target: Store,
     options: Follow,
+    hold: Hold,
     /// The number of the latest task that has stored a restore point.
     established: Cell<Option<u64>>,
     pause: Cell<Duration>,
@@ -90,9 +91,10 @@ impl Follower<'_> {
     async fn run(&self) -> Result<(), Failure> {
         let (mut last, mut tasks) = (self.last_point().await?, FuturesUnordered::new());
         for number in 0..u64::MAX {
-            let (hold, mut successor_due) = oneshot::channel();
+            let (guard, mut successor_due) = oneshot::channel();
             let store = last.as_ref().map_or_else(|| self.target.child(&chain::new_name()), |last| last.chain.clone());
-            let task = Task { follower: self, number, store, has_point: Cell::new(false), hold: Cell::new(Some(hold)) };
+            let (has_point, unreported, successor_guard) = (Cell::new(false), Cell::new(None), Cell::new(Some(guard)));
+            let task = Task { follower: self, number, store, has_point, unreported, successor_guard };
             tasks.push(task.run(last.take()));
             loop {
                 tokio::select! {
@@ -133,8 +135,11 @@ struct Task<'a> {
     store: Store,
     /// True once this task has stored a restore point.
     has_point: Cell<bool>,
+    /// The full backup and the time of its cut. It is reported with the first restore point, because a chain without
+    /// one cannot be restored, and is deleted if it fails.
+    unreported: Cell<Option<(Summary, std::time::Instant)>>,
     /// The next chain starts when this is dropped.
-    hold: Cell<Option<oneshot::Sender<()>>>,
+    successor_guard: Cell<Option<oneshot::Sender<()>>>,
 }
 
 impl Task<'_> {
@@ -182,33 +187,34 @@ impl Task<'_> {
             recorder.during(sleep_until(started + follower.options.every)).await?;
             let age = Moment::now().since(Moment(base.received_ms));
             if self.has_point.get() && (age >= follower.options.full_every || file.number >= MAX_CHAIN_FILES) {
-                self.hold.set(None);
+                self.successor_guard.set(None);
             }
         }
     }
 
-    /// Checks the target and the cluster. Returns the number of segments to watch.
-    async fn prepare(&self) -> Result<usize, Failure> {
-        let Follower { remote, options, .. } = self.follower;
+    /// Checks the target and the cluster. Returns the watches to start.
+    async fn prepare(&self) -> Result<Layout, Failure> {
+        let Follower { remote, hold, .. } = self.follower;
         self.store.create().await?;
         self.store.put(MARKER, Vec::new()).await?;
-        // Only a cut shows the number of groups. The cut of the full backup must follow the start of the watches.
-        let cut = Cut::take_marked(remote, options.hold).await?;
+        // This cut shows the groups, also at older gateways. That of the full backup must follow the start of the watches.
+        let cut = Cut::take_marked(remote, hold).await?;
         cut.free(remote, &mut Signals::install()?).await?;
-        Ok(cut.parts.len().div_ceil(GROUPS_PER_SEGMENT).min(MAX_SEGMENTS))
+        Ok(Layout::new(cut.cluster.clone(), &cut.boundaries()))
     }
 
     async fn full_backup(&self) -> Result<Base, Failure> {
-        let Follower { remote, options, .. } = self.follower;
-        let cut = Cut::take_marked(remote, options.hold).await?;
+        let Follower { remote, options, hold, .. } = self.follower;
+        let cut = Cut::take_marked(remote, hold).await?;
         let Moment(received_ms) = Moment::now();
         let copied = copy(remote, &cut, &self.store, options.rate).await;
         cut.free(remote, &mut Signals::install()?).await?;
         let manifest = copied?;
         manifest.check_sizes(&self.store.list().await?).map_err(|defect| defect.failure(&self.store))?;
         self.store.put(manifest::NAME, manifest.encode()?).await?;
-        create::record(remote, &manifest.summary, cut.taken).await;
-        Ok(Base { cluster: manifest.summary.cluster, version: manifest.summary.version, received_ms })
+        let base = Base { cluster: cut.cluster, version: manifest.summary.version, received_ms };
+        self.unreported.set(Some((manifest.summary, cut.taken)));
+        Ok(base)
     }
 
     async fn upload(&self, mut queued: mpsc::Receiver<Upload>) {
@@ -223,6 +229,9 @@ impl Task<'_> {
                 // The credentials may not allow deletes. A marker next to a restore point has no meaning.
                 let _ = self.store.delete(MARKER).await;
                 print_stderr(&format!("stored this run's first restore point in {}: {time}", self.store));
+            }
+            if let Some((summary, taken)) = self.unreported.take() {
+                create::record(remote, &summary, taken).await;
             }
             let (age, every) = (Moment::now().since(time).as_millis(), options.every.as_millis());
             let report = remote.data_request(Method::PUT, &format!("{REPORT_PATH}?age={age}ms&every={every}ms"));

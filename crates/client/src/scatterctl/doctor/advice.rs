@@ -260,6 +260,18 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl backup unfollow",
     ),
     (
+        "wide_range",
+        "A watch or a snapshot scan fails beyond 128 groups. Other requests and backups are not affected.",
+        "Give such requests a longer prefix with a slash, or divide them with `start` and `end`. See the groups:",
+        "scatterctl ring",
+    ),
+    (
+        "watched_ranges",
+        "A continuous backup stops if its gateway allows fewer ranges. It can need twice as many during a full backup.",
+        "Keep `api.maximum_watched_ranges` (default 10000) of the follower's gateway above that. See the groups:",
+        "scatterctl ring",
+    ),
+    (
         "sole_founder",
         "If the node loses its disk while the other nodes cannot reach it, it bootstraps a second, empty cluster.",
         "Set its `cluster.id` to the ID below, or add other nodes to its `cluster.seeds`. List their peer addresses:",

@@ -1,6 +1,7 @@
 //! Turns the events of the watches into change files. [`Rounds`] decides when they form a restore point.
 
-use super::segment::{self, segment_path};
+use super::layout::Layout;
+use super::segment::{self, Stop};
 use super::uploads::Upload;
 use super::{Follower, gap};
 use crate::backoff::Backoff;
@@ -25,15 +26,14 @@ use tokio::sync::mpsc::Sender;
 const BOOTS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An event with its segment and stream.
-type Delivery = (usize, Stream, Result<Event, Failure>);
+type Delivery = (usize, Stream, Result<Event, Stop>);
 
 pub(super) struct Recorder<'a> {
     follower: &'a Follower<'a>,
     queue: Sender<Upload>,
     rounds: Rounds,
     watches: SelectAll<LocalBoxStream<'a, Delivery>>,
-    /// The ID of each segment's last recorded event.
-    cursors: Vec<String>,
+    layout: Layout,
     /// The node processes last seen. Since the chain began, each such list has shared a process with the previous one.
     boots: Vec<String>,
     boot_samples: LocalBoxStream<'a, Vec<String>>,
@@ -48,9 +48,9 @@ impl<'a> Recorder<'a> {
     pub(super) async fn start(
         follower: &'a Follower<'a>,
         queue: Sender<Upload>,
-        segments: usize,
+        layout: Layout,
     ) -> Result<Self, Failure> {
-        let mut recorder = Self::new(follower, queue, vec![String::new(); segments], None);
+        let mut recorder = Self::new(follower, queue, layout, None);
         // The watches send no request until they are polled.
         recorder.boots = retry(follower, || cut::boots(follower.remote)).await?;
         while !recorder.rounds.is_watching() {
@@ -60,12 +60,12 @@ impl<'a> Recorder<'a> {
     }
 
     pub(super) fn resume(follower: &'a Follower<'a>, queue: Sender<Upload>, last: &RestorePoint) -> Self {
-        let recorder = Self::new(follower, queue, last.point.cursors.clone(), Some(Version(last.point.version)));
+        let recorder = Self::new(follower, queue, Layout::stored(&last.point), Some(Version(last.point.version)));
         Self { previous: last.file, last_time: last.time, boots: last.point.boots.clone(), ..recorder }
     }
 
-    fn new(follower: &'a Follower<'a>, queue: Sender<Upload>, cursors: Vec<String>, last: Option<Version>) -> Self {
-        let (rounds, watches, previous) = (Rounds::new(cursors.len(), last), SelectAll::new(), Name::default());
+    fn new(follower: &'a Follower<'a>, queue: Sender<Upload>, layout: Layout, last: Option<Version>) -> Self {
+        let (rounds, watches, previous) = (Rounds::new(layout.ids.len(), last), SelectAll::new(), Name::default());
         let sample = move |()| async move {
             tokio::time::sleep(BOOTS_INTERVAL).await;
             cut::boots(follower.remote).await.ok()
@@ -73,7 +73,7 @@ impl<'a> Recorder<'a> {
         let boot_samples = futures::stream::repeat(()).filter_map(sample).boxed_local();
         let (boots, lines, last_time) = (Vec::new(), Vec::new(), Moment(0));
         let mut recorder =
-            Self { follower, queue, rounds, watches, cursors, boots, boot_samples, lines, previous, last_time };
+            Self { follower, queue, rounds, watches, layout, boots, boot_samples, lines, previous, last_time };
         recorder.open_watches();
         recorder
     }
@@ -92,12 +92,15 @@ impl<'a> Recorder<'a> {
     /// Takes a mark, and queues its restore point. Returns the name of that file.
     pub(super) async fn round(&mut self, base: &Base) -> Result<Name, Failure> {
         let (follower, Moment(requested_ms)) = (self.follower, Moment::now());
-        let mark = retry(follower, || Mark::take(follower.remote, follower.options.hold));
-        let Mark { version, cluster } = self.during(mark).await??;
+        let mark = self.during(take_mark(follower)).await??;
+        let (boundaries, Mark { version, cluster, .. }) = (mark.boundaries(), mark);
         if cluster != base.cluster {
             return Err(gap(format!("the gateway now serves cluster {cluster} instead of {}", base.cluster)));
         }
         self.last_time = next_time(self.last_time, Moment::now())?;
+        if let Some(boundaries) = boundaries {
+            self.layout.follow(&boundaries);
+        }
         self.catch_up(Version(version)).await?;
         // An unsafe recovery may have lost a commit that one group had delivered, so that another group has aborted its
         // part of the transaction. The recovered group then resets a new request.
@@ -105,7 +108,9 @@ impl<'a> Recorder<'a> {
         let boots = self.during(retry(follower, || cut::boots(follower.remote))).await??;
         check_boots(&self.boots, &boots).map_err(gap)?;
         self.boots.clone_from(&boots);
-        let point = Point { base: base.clone(), version, requested_ms, cursors: self.cursors.clone(), boots };
+        let cursors = self.layout.as_segments().ok_or_else(|| gap("cannot read an event ID; upgrade scatterctl"))?.ids;
+        let spans = self.layout.span_cursors();
+        let point = Point { base: base.clone(), version, requested_ms, cursors, spans, boots };
         self.finish_file(Some((self.last_time, point))).await?;
         Ok(self.previous)
     }
@@ -122,9 +127,11 @@ impl<'a> Recorder<'a> {
 
     fn open_watches(&mut self) {
         self.watches.clear();
-        for (index, cursor) in self.cursors.iter().enumerate() {
+        self.layout.shorten_cursors();
+        self.rounds.set_segments(self.layout.ids.len());
+        for (index, cursor) in self.layout.ids.iter().enumerate() {
             let stream = self.rounds.open(index);
-            let events = segment::events(self.follower, segment_path(index, self.cursors.len()), cursor.clone());
+            let events = segment::events(self.follower, self.layout.path(index), cursor.clone());
             self.watches.push(events.map(move |event| (index, stream, event)).boxed_local());
         }
     }
@@ -148,15 +155,35 @@ impl<'a> Recorder<'a> {
     }
 
     async fn record(&mut self, (segment, stream, event): Delivery) -> Result<(), Failure> {
-        let event = event?;
+        let event = match event {
+            Ok(event) => event,
+            Err(stop) => return self.rearrange(stop).await,
+        };
         let kinds = [EventKind::Changes, EventKind::Live, EventKind::Progress, EventKind::Reset];
         let Some(kind) = kinds.into_iter().find(|kind| kind.name() == event.name) else { return Ok(()) };
         if kind == EventKind::Changes {
             change_file::push(&mut self.lines, &event)?;
         }
         self.rounds.on_event(stream, kind).map_err(gap)?;
-        self.cursors[segment].clone_from(event.id.as_ref().ok_or_else(|| invalid(&event))?);
+        self.layout.ids[segment].clone_from(event.id.as_ref().ok_or_else(|| invalid(&event))?);
         if self.lines.len() as u64 >= TARGET_BYTES { self.finish_file(None).await } else { Ok(()) }
+    }
+
+    /// Continues with other watches after one has stopped, if that can help.
+    async fn rearrange(&mut self, stop: Stop) -> Result<(), Failure> {
+        match stop {
+            Stop::LongCursor => {}
+            Stop::TooManyGroups(failure) => {
+                let boundaries = take_mark(self.follower).await?.boundaries();
+                if !boundaries.is_some_and(|boundaries| self.layout.follow(&boundaries)) {
+                    return Err(failure);
+                }
+            }
+            Stop::NoSpans(failure) => self.layout = self.layout.as_segments().ok_or(failure)?,
+            Stop::Failed(failure) => return Err(failure),
+        }
+        self.open_watches();
+        Ok(())
     }
 
     async fn finish_file(&mut self, point: Option<(Moment, Point)>) -> Result<(), Failure> {
@@ -174,6 +201,10 @@ fn next_time(last: Moment, now: Moment) -> Result<Moment, Failure> {
         return Err(gap(format!("this host's clock is behind the last restore point, {last}")));
     }
     Ok(Moment(now.max(last).0 + 1))
+}
+
+async fn take_mark(follower: &Follower<'_>) -> Result<Mark, Failure> {
+    retry(follower, || Mark::take(follower.remote, &follower.hold)).await
 }
 
 async fn retry<T, F>(follower: &Follower<'_>, request: impl Fn() -> F) -> Result<T, Failure>

@@ -3,13 +3,20 @@
 use super::{Follower, gap};
 use crate::backoff::Backoff;
 use crate::error::Failure;
-use crate::remote::WATCH_PATH;
 use crate::watch::{Connection, Event};
 use futures::{Stream, stream};
 use reqwest::StatusCode;
+use scatter_protocol::watch::MAX_CURSOR_BYTES;
 
-pub(in crate::backup) fn segment_path(index: usize, count: usize) -> String {
-    format!("{WATCH_PATH}?segment={index}/{count}")
+/// The reason why a watch does not reconnect.
+pub(super) enum Stop {
+    /// The cursor has grown, and may no longer fit into a request.
+    LongCursor,
+    /// Splits have given the watch too many groups.
+    TooManyGroups(Failure),
+    /// The gateway does not know the parameter `span`.
+    NoSpans(Failure),
+    Failed(Failure),
 }
 
 /// Returns the events after `cursor`, or from now on if it is empty. An error means that the watch cannot continue.
@@ -17,8 +24,9 @@ pub(super) fn events<'a>(
     follower: &'a Follower<'a>,
     path: String,
     cursor: String,
-) -> impl Stream<Item = Result<Event, Failure>> + 'a {
-    let segment = Segment { follower, path, cursor, connection: None };
+) -> impl Stream<Item = Result<Event, Stop>> + 'a {
+    let max_cursor_length = cursor.len().max(MAX_CURSOR_BYTES / 3 * 4);
+    let segment = Segment { follower, path, cursor, max_cursor_length, connection: None };
     stream::unfold(segment, |mut segment| async move { Some((segment.next().await, segment)) })
 }
 
@@ -26,23 +34,29 @@ struct Segment<'a> {
     follower: &'a Follower<'a>,
     path: String,
     cursor: String,
+    max_cursor_length: usize,
     connection: Option<Connection<'a>>,
 }
 
 impl<'a> Segment<'a> {
-    async fn next(&mut self) -> Result<Event, Failure> {
+    async fn next(&mut self) -> Result<Event, Stop> {
         let mut backoff = Backoff::default();
         loop {
             let failure = match self.read().await {
                 Ok(event) => return Ok(event),
                 Err(failure) => failure,
             };
-            // Another cluster rejects the cursor, and splits can give the segment too many groups.
-            let is_rejected = matches!(failure.status, Some(StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE));
-            if is_rejected || self.follower.is_fatal(&failure) {
-                return Err(failure);
+            match failure.status {
+                Some(StatusCode::PAYLOAD_TOO_LARGE) => return Err(Stop::TooManyGroups(failure)),
+                Some(StatusCode::BAD_REQUEST) if failure.text.contains("`span`") => return Err(Stop::NoSpans(failure)),
+                // Another cluster rejects the cursor.
+                Some(StatusCode::BAD_REQUEST) => return Err(Stop::Failed(failure)),
+                _ if self.follower.is_fatal(&failure) => return Err(Stop::Failed(failure)),
+                _ => backoff.pause(&failure).await,
             }
-            backoff.pause(&failure).await;
+            if self.cursor.len() > self.max_cursor_length {
+                return Err(Stop::LongCursor);
+            }
         }
     }
 
