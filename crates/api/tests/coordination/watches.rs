@@ -126,6 +126,10 @@ async fn bad_parameters_are_named() {
         ("segment=-1/4", "INDEX/COUNT"),
         ("segment=4/4", "segment"),
         ("segment=0/0", "segment"),
+        ("span=40", "ring positions"),
+        ("span=4-80", "ring positions"),
+        ("span=80-40", "reversed"),
+        ("span=-&key=a", "only one of"),
         ("from=17", "now or state"),
         ("keys_only=maybe", "true or false"),
         ("cursor=!", "cursor"),
@@ -144,7 +148,9 @@ async fn watch_needs_the_permission_for_its_whole_range() {
     for query in ["key=one", "key=a/1", "prefix=a/", "start=a/1&end=a/2"] {
         Stream::live(&server, Reader, query).await;
     }
-    for query in ["", "key=one1", "key=a", "prefix=one", "prefix=a", "prefix=b/", "segment=0/16", "cursor=x"] {
+    // The keys from a/1 to a/2, under the hash of another partition.
+    let span = "span=0000000000000000612f31-0000000000000000612f32";
+    for query in ["", span, "key=one1", "key=a", "prefix=one", "prefix=a", "prefix=b/", "segment=0/16", "cursor=x"] {
         assert_problem(server.send(Reader, &format!("GET /v1/watch?{query}")).await, 403, "may not").await;
     }
 }

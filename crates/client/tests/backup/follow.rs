@@ -1,8 +1,9 @@
 //! `backup follow` and the commands that read its chains, with scripted changes.
 
 use crate::backup::mock::Fault::{Delay, Hang, Header, Problem, S3};
-use crate::backup::mock::{Data, wait_until};
+use crate::backup::mock::{Data, position, wait_until};
 use crate::backup::{Setup, finish, sample, signal};
+use scatter_protocol::ring::Position;
 use serde_json::{Value, json};
 use std::fs;
 use tokio::process::Child;
@@ -26,13 +27,18 @@ impl Setup {
         self.spawn("", &format!("backup follow --every 50ms {arguments} 2>log"))
     }
 
-    /// Runs a follower for exactly one restore point, and kills it. Returns the time of that point.
-    async fn follow_once(&self, target: &str) -> String {
+    /// Starts a follower that stores only one restore point, and waits for it.
+    async fn follow_slowly(&self, target: &str) -> Child {
         self.mock.lock().data = sample_with(&[]);
         let reported = self.more_requests(REPORT, 1);
-        let mut child = self.spawn("", &format!("backup follow --every 1h {target} 2>log"));
+        let child = self.spawn("", &format!("backup follow --every 1h {target} 2>log"));
         reported.await;
-        child.kill().await.expect("killed");
+        child
+    }
+
+    /// Runs a follower for exactly one restore point, and kills it. Returns the time of that point.
+    async fn follow_once(&self, target: &str) -> String {
+        self.follow_slowly(target).await.kill().await.expect("killed");
         self.chains(target, "to").await.pop().expect("a chain")
     }
 
@@ -51,6 +57,13 @@ impl Setup {
         let mut mock = self.mock.lock();
         mock.version = mark;
         mock.changes.extend_from_slice(changes);
+    }
+
+    /// Divides one partition into `groups` groups, with boundaries of `length` bytes.
+    fn set_ring(&self, groups: usize, length: usize) {
+        let start = |index| Position(position(format!("{:x<length$}", format!("p/{index:04}")).as_bytes()));
+        let mut mock = self.mock.lock();
+        (mock.cluster, mock.ring) = ("1", [Position::first()].into_iter().chain((1..groups).map(start)).collect());
     }
 
     async fn chains(&self, target: &str, field: &str) -> Vec<String> {
@@ -266,4 +279,58 @@ async fn resumed_restore_keeps_its_restore_point() {
     setup.deliver(300, &[put("only/a", 300)]);
     setup.follow_once("t").await;
     assert_eq!(setup.restored("t --at latest --prefix only/ --resume").await[&b"only/a"[..]].0, b"200");
+}
+
+#[tokio::test]
+async fn chain_continues_while_one_partition_splits_and_merges() {
+    let setup = Setup::new().await;
+    setup.set_ring(1, 250);
+    let mut follower = setup.follow_slowly("t").await;
+    // No mark is due. First the cursor outgrows a request, and then a watch gets too many groups.
+    for (groups, inner) in [(30, 24), (200, 192)] {
+        setup.set_ring(groups, 250);
+        let request = format!("span={}-", setup.mock.lock().ring[inner]);
+        setup.wait_for_request(&request).await;
+    }
+    follower.kill().await.unwrap();
+    for groups in [200, 400, 2] {
+        setup.set_ring(groups, 250);
+        setup.follow_once("t").await;
+    }
+    assert_eq!(setup.chains("t", "state").await, ["complete"]);
+    assert_eq!(setup.mock.lock().new_watches, 1);
+}
+
+#[tokio::test]
+async fn chain_continues_between_gateways_with_and_without_spans() {
+    let setup = Setup::new().await;
+    setup.set_ring(40, 9);
+    for lacks_spans in [true, false, true] {
+        setup.mock.lock().lacks_spans = lacks_spans;
+        setup.follow_once("t").await;
+    }
+    assert_eq!(setup.chains("t", "state").await, ["complete"]);
+    assert_eq!(setup.mock.lock().new_watches, 1);
+}
+
+#[tokio::test]
+async fn full_backup_is_reported_only_with_a_restore_point() {
+    let setup = Setup::new().await;
+    setup.inject(MARK, &[Problem(403, "forbidden")]);
+    setup.expect(8, "backup follow t", "forbidden").await;
+    assert!(setup.requests("/v1/last-backup").is_empty());
+    setup.follow_once("t").await;
+    assert_eq!(setup.requests("/v1/last-backup").len(), 1);
+}
+
+#[tokio::test]
+async fn next_mark_starts_with_the_hold_that_the_last_one_needed() {
+    let setup = Setup::new().await;
+    setup.inject(MARK, &[Problem(503, "cut-interrupted")]);
+    let marks = setup.more_requests(MARK, 3);
+    let _follower = setup.follow("t");
+    marks.await;
+    for (request, hold) in setup.requests(MARK).iter().zip(["hold=250ms", "hold=1000ms", "hold=1000ms"]) {
+        assert!(request.contains(hold), "{request}");
+    }
 }

@@ -6,11 +6,13 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::Response;
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use scatter_client::Key;
+use scatter_client::{Key, Scan, Version};
+use scatter_protocol::ring::Position;
+use scatter_protocol::watch::{Cursor, MAX_CURSOR_BYTES, MAX_GROUPS, WatchSpec};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,6 +57,12 @@ pub(crate) struct Mock {
     pub(crate) evicted_changes: usize,
     /// The number of watch requests that succeed before one is reset.
     pub(crate) watches_before_reset: Option<usize>,
+    /// The starts of the groups. If there are any, watches have real cursors, and no changes.
+    pub(crate) ring: Vec<Position>,
+    /// True if those watches reject `span`, as in release 0.3.0.
+    pub(crate) lacks_spans: bool,
+    /// The number of those watches that had no cursor.
+    pub(crate) new_watches: usize,
     /// The ID of the older of two node processes. The other has the next ID.
     pub(crate) boot: u64,
     pub(crate) floor: u64,
@@ -181,12 +189,15 @@ pub(crate) fn position(key: &[u8]) -> Bytes {
 impl Mock {
     fn respond(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
         match (head.method.as_str(), head.uri.path()) {
+            ("GET", "/v1/watch") if !self.ring.is_empty() => return self.watch_ring(head),
             ("GET", "/v1/watch") => return self.watch(head),
             ("GET", "/v1/boots") => {
                 return document(200, json!({ "boots": [self.boot.to_string(), (self.boot + 1).to_string()] }));
             }
             ("POST", "/v1/marks") => {
-                return document(201, json!({ "mark": true, "version": self.version, "cluster": self.cluster }));
+                let mut mark = json!({ "mark": true, "version": self.version, "cluster": self.cluster });
+                mark["starts"] = self.ring.iter().map(Position::to_string).collect();
+                return document(201, mark);
             }
             ("POST", "/v1/cuts") => {
                 self.open_cuts += 1;
@@ -229,6 +240,37 @@ impl Mock {
         self.watches_before_reset = self.watches_before_reset.and_then(|count| count.checked_sub(1));
         let (name, data) = (if is_reset { "reset" } else { "changes" }, json!({ "changes": self.changes[seen..] }));
         let body = format!("event: {name}\nid: {end}\ndata: {data}\n\nevent: live\nid: {end}\ndata: {{}}\n\n");
+        reply(200, &[("content-type", "text/event-stream"), ("scatter-watch-format", "2")], body)
+    }
+
+    /// Sends `live` with another revision for each group, and ends the stream.
+    fn watch_ring(&mut self, head: &Parts) -> Response<Bytes> {
+        let bound = |text: &str| Position::from_hex(text).filter(|_| !text.is_empty());
+        let scan = match (parameter(head, "span").split_once('-'), parameter(head, "segment").split_once('/')) {
+            (Some((from, to)), _) if !self.lacks_spans => {
+                Scan::all().clipped((bound(from).unwrap_or_default(), bound(to)))
+            }
+            (_, Some((index, count))) => {
+                Scan::segment(index.parse().expect("an index"), count.parse().expect("a count")).expect("a segment")
+            }
+            _ => return problem(400, "`span`"),
+        };
+        let spans = self.ring.iter().cloned().zip(self.ring[1..].iter().cloned().map(Some).chain([None]));
+        let pieces = Vec::from_iter(spans.zip((0..).map(|revision| Cursor::uniform(Version(revision)))));
+        let cursor = Cursor::concatenated(&pieces).within(&scan.span());
+        let (cluster, spec) = (self.cluster.parse().expect("an ID"), WatchSpec::new(scan, false).expect("a range"));
+        let is_valid = |id: &[u8]| {
+            id.len() <= MAX_CURSOR_BYTES && Cursor::decode(id, cluster, &spec).is_ok_and(|it| it != Cursor::default())
+        };
+        match head.headers.get("last-event-id").map(|id| URL_SAFE_NO_PAD.decode(id).expect("base64")) {
+            Some(id) if !is_valid(&id) => return problem(400, "malformed"),
+            id => self.new_watches += usize::from(id.is_none()),
+        }
+        if cursor.spans().count() > MAX_GROUPS {
+            return problem(413, "too-large");
+        }
+        let body =
+            format!("event: live\nid: {}\ndata: {{}}\n\n", URL_SAFE_NO_PAD.encode(cursor.encode(cluster, &spec)));
         reply(200, &[("content-type", "text/event-stream"), ("scatter-watch-format", "2")], body)
     }
 

@@ -17,6 +17,7 @@ use scatter_client::session::SessionError;
 use scatter_client::watch::{Start, WatchFailure, WatchSpec};
 use scatter_client::{Client, ClientConfig, Key, Scan, Version, WriteOptions};
 use scatter_protocol::watch::WatchLimits;
+use scatter_wire::ClientBody;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -81,4 +82,12 @@ async fn old_nodes_support_neither_watches_nor_sessions() {
     assert_eq!(client.session(HOUR).await.err(), Some(SessionError::Unsupported));
     assert_eq!(client.sessions("").list(None, 1, None).await, Err(SessionError::Unsupported));
     assert_eq!(cluster.group.lock().txn_requests, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn boots_fetch_no_descriptions() {
+    let (node, client) = start().await;
+    node.state().requests.clear();
+    assert_eq!(client.boots(HOUR).await.len(), 1);
+    assert_eq!(node.take_count(|body| *body == ClientBody::Describe), 0);
 }

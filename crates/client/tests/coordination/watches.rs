@@ -7,7 +7,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use scatter_client::watch::{Event, EventKind, Start, Watch, WatchError, WatchFailure, WatchSpec};
 use scatter_client::{Client, Scan, Version, WriteOptions};
 use scatter_protocol::txn::TxnOutcome;
-use scatter_protocol::watch::{MAX_GROUPS, WatchLimits};
+use scatter_protocol::watch::{Abbreviation, Cursor, MAX_GROUPS, WatchLimits};
 use scatter_wire::{ClientBody, FORBIDDEN, Refusal};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -204,4 +204,23 @@ async fn busy_feed_batches_a_burst_and_delays_no_other_group() {
     assert_eq!(receive().await, (vec![other], 0));
     assert_eq!(receive().await, (burst, 20));
     assert_eq!(changes_until(&mut watches[0], EventKind::Progress).await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn abbreviated_cursor_is_expanded_with_or_without_cached_routes() {
+    let (node, outdated) = start().await;
+    let spec = WatchSpec::new(Scan::prefix("p/").unwrap(), false).unwrap();
+    let names = Vec::from_iter((1..MAX_GROUPS).map(|index| format!("p/{index:098}")));
+    names.iter().for_each(|name| _ = node.split(key(name).position()));
+    let client = node.new_client().await;
+    for name in names.iter().step_by(2) {
+        put(&client, name, "").await;
+    }
+    let cursor = Cursor::clone(&next(&mut watch(&client, Start::Now)).await.cursor);
+    let short = Abbreviation::of(&cursor.abbreviated(&spec), &spec).unwrap();
+    for client in [&outdated, &client] {
+        assert_eq!(client.expand_cursor(&short, &spec, None).await.as_ref(), Ok(&cursor));
+    }
+    // A server that does not expand the cursor must not skip any change.
+    assert_eq!(next(&mut watch(&client, Start::After(cursor.abbreviated(&spec)))).await.kind, EventKind::Reset);
 }

@@ -1,4 +1,4 @@
-//! Lists the live sessions of the ring, one group at a time.
+//! Lists the live sessions of one group.
 
 use super::SessionId;
 use crate::codec_struct;

@@ -3,10 +3,12 @@
 use super::{ACCOUNTS, Journal, OPENING_BALANCE, Site, account, audit, length, run_client};
 use crate::cuts::write;
 use crate::disk_copies::{restore, snapshot_of};
+use crate::scans::split_at;
 use scatter_e2e::cluster::{get_with_retries, scan_with_retries, text};
 use scatter_e2e::cuts::{Rows, expect_status};
 use scatter_e2e::process::Process;
 use scatter_e2e::sessions::Session;
+use scatter_e2e::watches::Watch;
 use scatter_e2e::{programs, wait};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -174,4 +176,24 @@ fn rollback_of_all_disks_ends_the_chain() {
     site.expect(0, &format!("restore --at {time} --prefix point/ --to-prefix restored/"), target);
     let is_restored = ["restored/lost", "restored/kept"].map(|key| get_with_retries(site.gateway, key).is_some());
     assert_eq!(is_restored, [false, true]);
+}
+
+#[test]
+fn chain_and_watch_resume_in_a_partition_with_long_boundaries() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (target, site) = (dir.path(), Site::start(1, &[]));
+    let keys = [0, 1, 2, 3].map(|index| format!("p/{index}{}", "x".repeat(2000)));
+    let write_all = |value: &str| keys.iter().for_each(|key| _ = write(site.gateway, key, value));
+    site.follow("first", target).kill().expect("the follower was running");
+    keys[1..].iter().for_each(|key| split_at(site.operator, key));
+    write_all("old");
+    let mut watch = Watch::live(site.gateway, "prefix=p/");
+    write_all("new");
+    watch.resume(site.cluster.nodes[0].http);
+    assert!(watch.resets == 0 && keys.iter().all(|key| watch.history[key] == ["new"]));
+
+    let _follower = site.follow("second", target);
+    site.expect(0, "restore --prefix p/ --to-prefix restored/p/", target);
+    assert!(keys.iter().all(|key| get_with_retries(site.gateway, &format!("restored/{key}")) == Some(b"new".to_vec())));
+    assert_eq!(site.chains(target).len(), 1);
 }
