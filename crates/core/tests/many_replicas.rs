@@ -17,12 +17,11 @@ fn heartbeats(many_replicas: usize) -> [usize; 2] {
     cluster.trace.clear();
     cluster.network.trace_all = true;
     cluster.run(10_000);
-    let counts = ["A->B", "A->C"].map(|link| cluster.trace.iter().filter(|line| line.contains(link)).count());
+    let counts = ["A -> B", "A -> C"].map(|link| cluster.trace.iter().filter(|line| line.contains(link)).count());
 
     // The silent member catches up when it returns, without an election.
     let ballot = cluster.status('A').unwrap().ballot;
     cluster.crash('C');
-    cluster.pause('C', false);
     cluster.put('A', "key", "value");
     cluster.run(100);
     cluster.start('C');

@@ -359,7 +359,7 @@ impl Plan {
         if let Some(policies) = &plan.policies {
             plan.config.replace_after = policies.gossip.suspect_for + policies.settings.replace_dead_after;
             // Simulated nodes have too few replicas for the default.
-            plan.config.many_replicas = 1 + (seed % 32) as usize;
+            plan.config.many_replicas = 1 + (plan_seed % 32) as usize;
         }
         plan.has_short_lane_ttl &= plan.max_lanes < 100;
         Self { seed, profile, ..plan }

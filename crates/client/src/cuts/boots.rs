@@ -44,12 +44,16 @@ impl Client {
 
     async fn boot(&self, node: NodeId, starts: &[&Position]) -> Option<u64> {
         let connection = self.shared.nodes.connect(node).await.ok()?;
+        if !self.shared.nodes.is_confirmed(&connection) {
+            self.shared.describe(&connection).await.ok()?.cluster?;
+        }
         // An open connection alone does not prove that the process still runs.
         for start in starts.iter().step_by(starts.len().div_ceil(MAX_LOOKUPS)) {
             let body = ClientBody::Locate { position: Boundary::new(Position::clone(start))? };
             let request = connection.request(body, DESCRIBE_TIMEOUT.as_millis() as u32, NO_FORWARDING);
             let reply = tokio::time::timeout(DESCRIBE_TIMEOUT, request).await;
             let Ok(Ok(ReplyBody::Located { descriptors })) = reply else { return None };
+            self.shared.learn(&descriptors);
             // A node that starts on a rolled-back disk replies too, and resumes once its witnesses are rolled back. Its
             // process would link the two histories. It hears of no leader while it is starting or held.
             if descriptors.iter().any(|group| group.leader.is_some()) {

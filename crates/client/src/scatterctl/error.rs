@@ -65,6 +65,11 @@ impl Failure {
         }
     }
 
+    /// Returns true for a 413 from Scatter itself, rather than from a proxy.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.status == Some(StatusCode::PAYLOAD_TOO_LARGE) && self.problem.is_some()
+    }
+
     /// For a failed transaction: returns true if the gateway or a node is too old for transactions.
     pub(crate) fn lacks_transactions(&self) -> bool {
         matches!(self.status, Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED))

@@ -133,6 +133,8 @@ struct ActiveAssignment {
     running: Option<(GroupId, bool)>,
     /// The earliest time for the next step.
     due: Instant,
+    /// The last time at which this node was seen to lead the range.
+    led_at: Instant,
     retries: u32,
 }
 
@@ -251,7 +253,7 @@ impl Balancer {
         }
         (self.held_since, self.urgent_since, self.disturbed_since) = (None, None, None);
         self.streak += u32::from(plan.assignments.iter().any(|assignment| assignment.splits));
-        let open = |assignment| ActiveAssignment { assignment, running: None, due: now, retries: 0 };
+        let open = |assignment| ActiveAssignment { assignment, running: None, due: now, led_at: now, retries: 0 };
         self.open = plan.assignments.into_iter().map(open).collect();
         self.open.len()
     }
@@ -301,7 +303,10 @@ impl Balancer {
             }
             let may_wait = now.since(open.due) < STALL_TIMEOUT;
             let Assignment { range, voters, action, reason, .. } = &open.assignment;
-            let Some((state, is_idle)) = led_owner(&range.start) else { return now.since(open.due) < ELECTION_TIMEOUT };
+            let Some((state, is_idle)) = led_owner(&range.start) else {
+                return now.since(open.due.max(open.led_at)) < ELECTION_TIMEOUT;
+            };
+            open.led_at = now;
             let owner = &state.descriptor;
             if !is_idle || steps.iter().any(|step| step.state.descriptor == *owner) {
                 return may_wait;

@@ -38,7 +38,8 @@ impl Cost {
     #[must_use]
     pub fn of(situation: &Situation<'_>, proposal: &Proposal) -> Self {
         let Situation { group, own, settings, .. } = *situation;
-        let rate = group.load.operations_per_second;
+        // A draining node gives away all of its load, so it need not wait for measurements.
+        let rate = if own.draining { 0 } else { group.load.operations_per_second };
         let load = f64::from(own.load_permille) * rate as f64 / own.operations_per_second.max(rate).max(1) as f64;
         let pause = |operations: f64| {
             let windows = operations.max((load / LOAD_PER_OPERATION).min(1.0)) / optional_limit(settings) as f64;

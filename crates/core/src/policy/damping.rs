@@ -114,7 +114,7 @@ impl Damping {
     pub(super) fn take_draw(&mut self, settings: &Settings, now: Instant) -> bool {
         let is_due = now >= self.draw_at;
         if is_due {
-            self.draw_at = now.after(settings.damping / DRAWS_PER_DAMPING);
+            self.draw_at = now.after(settings.damping.min(Settings::default().damping) / DRAWS_PER_DAMPING);
         }
         is_due
     }

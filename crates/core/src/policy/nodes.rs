@@ -185,6 +185,12 @@ impl Nodes {
         self.lost.get(&node).copied()
     }
 
+    /// Returns true if a member of a local group is due for replacement, or a live node is being drained.
+    pub(super) fn has_pending_repairs(&self) -> bool {
+        let is_draining = |hint: &NodeHint| hint.draining && hint.replicas > 0 && hint.health == Health::Alive;
+        !self.lost.is_empty() || self.hints.iter().any(is_draining)
+    }
+
     fn update_aggregates(&mut self) {
         let usable = || self.hints.iter().filter(|hint| hint.takes_work());
         let loads = || self.hints.iter().filter(|hint| hint.usable()).map(|hint| hint.load_permille);

@@ -171,14 +171,18 @@ pub(super) fn migrate<'a>(
     let odds = |hint: &NodeHint| usize::try_from(draws_per_copy.saturating_mul(hint.replicas.into())).unwrap_or(1);
     let is_drawn = |hint: &&NodeHint| random_below(rng, odds(hint)) == 0;
     let helped = dependent.filter(is_drawn).max_by_key(|hint| hint.replicas);
-    let offers = has_surplus(own) && (!is_small || random_below(rng, own.leaders as usize) < MIN_OFFERS);
+    // A group with a large share of the node's bytes is offered more often, because only such groups even out bytes.
+    let rivals = u64::from(own.leaders).min(own.bytes.checked_div(situation.group.load.bytes).unwrap_or(u64::MAX));
+    let is_urgent = own.replicas > settings.max_replicas_per_node || Data::of(own, 0).is_filling(emptiest, settings);
+    let offers = has_surplus(own) && (!is_small || is_urgent || random_below(rng, rivals as usize) < MIN_OFFERS);
     helped.into_iter().chain(offers.then_some(own)).find_map(|from| move_off(situation, roster, from, rng))
 }
 
 /// Decides by a random draw which of the `crowded` voters to replace, in one change.
 ///
 /// All groups of a node draw, and together move about half of its extra replicas. The counts thus approach the even
-/// share without crossing it. One draw decides for all voters, so that a group rarely has to change twice.
+/// share, and rarely cross it. One draw decides for all voters, so that a group rarely has to change twice. No draws
+/// take place during repairs and drains, which need the same nodes' slots for incoming replicas.
 fn move_drawn<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
@@ -186,12 +190,12 @@ fn move_drawn<'a>(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { nodes, settings, now, .. } = *situation;
-    if crowded.is_empty() || !roster.voters.iter().all(Voter::is_alive) {
+    if crowded.is_empty() || !roster.voters.iter().all(Voter::is_alive) || nodes.has_pending_repairs() {
         return None;
     }
     let draw = random_fraction(rng);
     let (mut add, mut remove, mut reason) = (Vec::new(), Vec::new(), None);
-    // An older report has already been used for a draw.
+    // An older report may not show the moves of the previous draw.
     for from in crowded.iter().filter(|from| now.since(from.reported_at).as_secs() < DRAW_INTERVAL_SECONDS) {
         let is_drawn = |extra: u64| draw * f64::from(from.replicas) < (extra / 2) as f64;
         let is_full = situation.group.descriptor.configuration.members.len() + add.len() >= MAX_MEMBERS;
@@ -229,11 +233,10 @@ fn move_off<'a>(situation: &Situation<'a>, roster: &Roster<'a>, from: &NodeHint,
 
 /// Returns the reason that operators see for a move.
 fn explain(situation: &Situation<'_>, others: &[&NodeHint], from: &NodeHint, to: &NodeHint) -> Option<Reason> {
-    if to.replicas == 0 {
-        Some(Reason::JoiningNode { node: to.node })
-    } else {
-        reason_to_move(situation, others, from, to)
-    }
+    reason_to_move(situation, others, from, to).map(|reason| match reason {
+        Reason::Fuller { .. } | Reason::Heavier { .. } if to.replicas == 0 => Reason::JoiningNode { node: to.node },
+        reason => reason,
+    })
 }
 
 /// Picks a node for a replica that leaves `from`, without worsening the spread over zones and hosts.

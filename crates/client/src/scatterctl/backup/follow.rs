@@ -38,6 +38,8 @@ use uploads::Upload;
 
 const REPORT_PATH: &str = "/v1/last-restore-point";
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A new chain gives up if its watches have not started by then. They may hold capacity that the current chain needs.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A chain with this many change files gets a successor even before `--full-every`.
 const MAX_CHAIN_FILES: u32 = 50_000;
 /// The pause after a failed chain doubles between these bounds, because each attempt costs a full backup.
@@ -173,7 +175,8 @@ impl Task<'_> {
         let (mut recorder, base) = match last {
             Some(last) => (Recorder::resume(follower, queue, &last), last.point.base),
             None => {
-                let mut recorder = Recorder::start(follower, queue, self.prepare().await?).await?;
+                let start = timeout(START_TIMEOUT, Recorder::start(follower, queue, self.prepare().await?));
+                let mut recorder = start.await.map_err(|_| gap("its watches did not start in time"))??;
                 let base = recorder.during(self.full_backup()).await??;
                 (recorder, base)
             }
@@ -197,7 +200,7 @@ impl Task<'_> {
         let Follower { remote, hold, .. } = self.follower;
         self.store.create().await?;
         self.store.put(MARKER, Vec::new()).await?;
-        // This cut shows the groups, also at older gateways. That of the full backup must follow the start of the watches.
+        // This cut only shows the groups. That of the full backup must follow the start of the watches.
         let cut = Cut::take_marked(remote, hold).await?;
         cut.free(remote, &mut Signals::install()?).await?;
         Ok(Layout::new(cut.cluster.clone(), &cut.boundaries()))

@@ -126,11 +126,14 @@ async fn wait_for(source: &Store, end: When) -> Result<Timeline, Failure> {
 /// Versions have no meaning in another cluster. Only the cluster that has issued a cursor accepts it.
 async fn check_cluster(remote: &Remote, RestorePoint { point, chain, .. }: &RestorePoint) -> Result<(), Failure> {
     let path = segment_path(0, point.cursors.len());
-    match Connection::open(remote, &path, Some(point.cursors[0].as_str())).await {
+    let first_event = async { Connection::open(remote, &path, Some(point.cursors[0].as_str())).await?.next().await };
+    match first_event.await {
+        // The gateway has accepted the cursor before it counts the segment's groups.
+        Err(failure) if failure.is_too_large() => Ok(()),
         Err(failure) if failure.status == Some(StatusCode::BAD_REQUEST) => {
             Err(error(format!("{chain} is of another cluster than {}; use `scatterctl restore --at`", remote.url())))
         }
-        connection => connection?.next().await.map(drop),
+        result => result.map(drop),
     }
 }
 

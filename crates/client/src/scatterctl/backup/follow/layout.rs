@@ -86,6 +86,11 @@ impl Layout {
         self.rearranged(&self.cursor()?, None, self.ids.len().min(MAX_SEGMENTS))
     }
 
+    /// Returns false if an ID is abbreviated, so that a gateway of release 0.3.0 would reset its watch.
+    pub(super) fn is_exact(&self) -> bool {
+        self.cursor().is_some()
+    }
+
     /// `boundaries` is true where a watch must start.
     fn divide(&mut self, mut boundaries: BTreeMap<Position, bool>) -> Option<()> {
         let cursor = self.cursor()?;

@@ -12,6 +12,7 @@ use crate::backup::moment::{CLOCK_TOLERANCE, Moment};
 use crate::backup::replay::RestorePoint;
 use crate::backup::{blocking, temporary_error};
 use crate::error::Failure;
+use crate::output::print_stderr;
 use crate::watch::{Event, invalid};
 use futures::StreamExt as _;
 use futures::stream::{LocalBoxStream, SelectAll};
@@ -157,7 +158,7 @@ impl<'a> Recorder<'a> {
     async fn record(&mut self, (segment, stream, event): Delivery) -> Result<(), Failure> {
         let event = match event {
             Ok(event) => event,
-            Err(stop) => return self.rearrange(stop).await,
+            Err(stop) => return self.rearrange(stop),
         };
         let kinds = [EventKind::Changes, EventKind::Live, EventKind::Progress, EventKind::Reset];
         let Some(kind) = kinds.into_iter().find(|kind| kind.name() == event.name) else { return Ok(()) };
@@ -170,16 +171,21 @@ impl<'a> Recorder<'a> {
     }
 
     /// Continues with other watches after one has stopped, if that can help.
-    async fn rearrange(&mut self, stop: Stop) -> Result<(), Failure> {
+    fn rearrange(&mut self, stop: Stop) -> Result<(), Failure> {
         match stop {
             Stop::LongCursor => {}
-            Stop::TooManyGroups(failure) => {
-                let boundaries = take_mark(self.follower).await?.boundaries();
+            Stop::TooManyGroups(failure, boundaries) => {
                 if !boundaries.is_some_and(|boundaries| self.layout.follow(&boundaries)) {
                     return Err(failure);
                 }
             }
-            Stop::NoSpans(failure) => self.layout = self.layout.as_segments().ok_or(failure)?,
+            Stop::NoSpans(failure) => {
+                let Some(segments) = self.layout.as_segments().filter(Layout::is_exact) else {
+                    print_stderr(&format!("warning: upgrade the gateways to follow this ring: {}", failure.text));
+                    return Ok(());
+                };
+                self.layout = segments;
+            }
             Stop::Failed(failure) => return Err(failure),
         }
         self.open_watches();
@@ -203,7 +209,7 @@ fn next_time(last: Moment, now: Moment) -> Result<Moment, Failure> {
     Ok(Moment(now.max(last).0 + 1))
 }
 
-async fn take_mark(follower: &Follower<'_>) -> Result<Mark, Failure> {
+pub(super) async fn take_mark(follower: &Follower<'_>) -> Result<Mark, Failure> {
     retry(follower, || Mark::take(follower.remote, &follower.hold)).await
 }
 

@@ -1,33 +1,46 @@
 //! The watch on one segment of the ring, which reconnects after errors.
 
+use super::recorder::take_mark;
 use super::{Follower, gap};
 use crate::backoff::Backoff;
 use crate::error::Failure;
 use crate::watch::{Connection, Event};
 use futures::{Stream, stream};
 use reqwest::StatusCode;
+use scatter_protocol::ring::Position;
 use scatter_protocol::watch::MAX_CURSOR_BYTES;
+use std::time::Duration;
+
+/// The pause before a rejected watch is requested again, or takes a mark, which pauses writes.
+const REJECTION_PAUSE: Duration = Duration::from_secs(1);
 
 /// The reason why a watch does not reconnect.
 pub(super) enum Stop {
     /// The cursor has grown, and may no longer fit into a request.
     LongCursor,
-    /// Splits have given the watch too many groups.
-    TooManyGroups(Failure),
+    /// Splits have given the watch too many groups. The ring now has these boundaries, if the gateway reports them.
+    TooManyGroups(Failure, Option<Vec<Position>>),
     /// The gateway does not know the parameter `span`.
     NoSpans(Failure),
     Failed(Failure),
 }
 
-/// Returns the events after `cursor`, or from now on if it is empty. An error means that the watch cannot continue.
+/// Returns the events after `cursor`, or from now on if it is empty. After an error, the stream tries again.
 pub(super) fn events<'a>(
     follower: &'a Follower<'a>,
     path: String,
     cursor: String,
 ) -> impl Stream<Item = Result<Event, Stop>> + 'a {
     let max_cursor_length = cursor.len().max(MAX_CURSOR_BYTES / 3 * 4);
-    let segment = Segment { follower, path, cursor, max_cursor_length, connection: None };
-    stream::unfold(segment, |mut segment| async move { Some((segment.next().await, segment)) })
+    let segment = Segment { follower, path, cursor, max_cursor_length, connection: None, has_stopped: false };
+    stream::unfold(segment, |mut segment| async move {
+        if segment.has_stopped {
+            tokio::time::sleep(REJECTION_PAUSE).await;
+        }
+        let result = segment.next().await;
+        segment.has_stopped = result.is_err();
+        Some((result, segment))
+    })
 }
 
 struct Segment<'a> {
@@ -36,6 +49,7 @@ struct Segment<'a> {
     cursor: String,
     max_cursor_length: usize,
     connection: Option<Connection<'a>>,
+    has_stopped: bool,
 }
 
 impl<'a> Segment<'a> {
@@ -47,7 +61,11 @@ impl<'a> Segment<'a> {
                 Err(failure) => failure,
             };
             match failure.status {
-                Some(StatusCode::PAYLOAD_TOO_LARGE) => return Err(Stop::TooManyGroups(failure)),
+                _ if failure.is_too_large() => {
+                    tokio::time::sleep(REJECTION_PAUSE).await;
+                    let mark = take_mark(self.follower).await.map_err(Stop::Failed)?;
+                    return Err(Stop::TooManyGroups(failure, mark.boundaries()));
+                }
                 Some(StatusCode::BAD_REQUEST) if failure.text.contains("`span`") => return Err(Stop::NoSpans(failure)),
                 // Another cluster rejects the cursor.
                 Some(StatusCode::BAD_REQUEST) => return Err(Stop::Failed(failure)),

@@ -3,7 +3,7 @@
 use super::gateway;
 use super::peer_port::{dialler, tls};
 use scatter_client::{Client, ClientConfig, Key, ReshapeOptions};
-use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, put_with_retries, scan_with_retries};
+use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, put_with_retries, scan_with_retries, text};
 use scatter_e2e::process::Process;
 use scatter_e2e::secure::{ENFORCED, Security};
 use scatter_e2e::{http, programs, wait};
@@ -145,6 +145,9 @@ fn a_failover_costs_few_messages_per_group_and_keeps_the_backup_chain() {
     let list: Value = serde_json::from_slice(&run("backup list -o json").stdout).expect("JSON");
     assert_eq!(list["chains"].as_array().map(Vec::len), Some(1), "{}", follower.output());
     drop(follower);
+    let time = |end: &str| text(&list["chains"][0][end]);
+    let undo = run(&format!("backup undo --dry-run --from {} --to {}", time("from"), time("to")));
+    assert!(undo.status.success(), "{undo:?}");
     let restored = run("restore --to-prefix copy/");
     assert!(restored.status.success(), "{restored:?}");
     let rows = scan_with_retries(server);
