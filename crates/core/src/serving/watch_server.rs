@@ -133,6 +133,11 @@ impl<W, V> WatchServer<W, V> {
         self.backfills.restoring()
     }
 
+    /// Removes and returns the updates to [`Self::restoring`]: true for a group that is in it now.
+    pub fn take_restoring_changes(&mut self) -> BTreeMap<GroupId, bool> {
+        std::mem::take(&mut self.backfills.restoring_changes)
+    }
+
     /// Answers another node's [`Fetch`]. Returns `None` if this node cannot, at least for now.
     #[must_use]
     pub fn history<S: Store>(

@@ -7,6 +7,7 @@ use scatter_core::readiness::Membership;
 use scatter_core::serving::Fetch;
 use scatter_core::types::GroupId;
 use scatter_core::watch::HistoryPage;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
@@ -18,18 +19,25 @@ pub(super) struct Backfills {
     has_fetches: Notify,
     /// The results bypass the job queue, where they could time out behind a backlog of entries.
     pub(super) results: Mutex<Vec<(GroupId, u64, Option<HistoryPage>)>>,
-    restoring: Mutex<Vec<GroupId>>,
+    restoring: Mutex<BTreeSet<GroupId>>,
     was_ready: AtomicBool,
 }
 
 impl Backfills {
-    pub(super) fn publish(&self, fetches: Vec<Fetch>, restoring: impl Iterator<Item = GroupId>) {
+    pub(super) fn publish(&self, fetches: Vec<Fetch>, restoring_changes: BTreeMap<GroupId, bool>) {
         if !fetches.is_empty() {
             self.fetches.lock().extend(fetches);
             self.has_fetches.notify_one();
         }
-        if !self.was_ready.load(Ordering::Relaxed) {
-            *self.restoring.lock() = restoring.collect();
+        if !restoring_changes.is_empty() {
+            let mut restoring = self.restoring.lock();
+            for (group, is_restoring) in restoring_changes {
+                if is_restoring {
+                    restoring.insert(group);
+                } else {
+                    restoring.remove(&group);
+                }
+            }
         }
     }
 }
@@ -60,7 +68,7 @@ impl ApplyHandle {
         }
         let (view, restoring) = (self.serving.view.load(), self.backfills.restoring.lock());
         let working = view.replicas.iter().filter(|it| it.membership == Membership::Member && it.leader.is_some());
-        if let Some(group) = working.map(|it| it.replica.group).find(|group| restoring.binary_search(group).is_ok()) {
+        if let Some(group) = working.map(|it| it.replica.group).find(|group| restoring.contains(group)) {
             return Err(format!("the node is copying the watch history of group {group}"));
         }
         self.backfills.was_ready.store(true, Ordering::Relaxed);

@@ -67,7 +67,7 @@ impl Worker {
                 PollError::Malformed => refused(Refusal::Malformed { text: WatchError::Range.to_string() }),
             })));
         }
-        self.backfills.publish(self.services.watches.take_fetches(), self.services.watches.restoring());
+        self.backfills.publish(self.services.watches.take_fetches(), self.services.watches.take_restoring_changes());
         self.serving.counts.watches.set(self.services.watches.polls(), self.services.watches.history_bytes());
     }
 }

@@ -197,7 +197,7 @@ impl Task<'_> {
         let Follower { remote, hold, .. } = self.follower;
         self.store.create().await?;
         self.store.put(MARKER, Vec::new()).await?;
-        // This cut shows the groups, also at older gateways. That of the full backup must follow the start of the watches.
+        // This cut only shows the groups. The cut of the full backup must follow the start of the watches.
         let cut = Cut::take_marked(remote, hold).await?;
         cut.free(remote, &mut Signals::install()?).await?;
         Ok(Layout::new(cut.cluster.clone(), &cut.boundaries()))

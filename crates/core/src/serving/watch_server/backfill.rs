@@ -56,6 +56,8 @@ struct Round {
 #[derive(Default, Debug)]
 pub(super) struct Backfills {
     rounds: BTreeMap<GroupId, Round>,
+    /// For each group whose round has begun or ended since the I/O layer last asked, whether it is restoring now.
+    pub(super) restoring_changes: BTreeMap<GroupId, bool>,
     last_token: u64,
     pub(super) next_retry: Option<Instant>,
     pub(super) fetches: Vec<Fetch>,
@@ -71,7 +73,9 @@ impl Backfills {
     }
 
     pub(super) fn remove(&mut self, group: GroupId) {
-        self.rounds.remove(&group);
+        if self.rounds.remove(&group).is_some() {
+            self.restoring_changes.insert(group, false);
+        }
     }
 
     /// Starts a round if the feed has new segments. A round starts again if the replica serves other positions.
@@ -83,6 +87,7 @@ impl Backfills {
             let source = |voter: &Member| Source { voter: voter.clone(), through: Version(u64::MAX), failures: 0 };
             let (sources, deadline) = (other_voters(machine).map(source).collect(), now.after(ROUND_TIMEOUT));
             let restores = machine.feed.begin_round(has_moved, now);
+            self.restoring_changes.insert(group, restores);
             self.rounds.insert(group, Round { sources, in_flight: None, has_read_a_voter: false, restores, deadline });
             self.advance(machine, now);
         }

@@ -41,8 +41,10 @@ fn restarted_replica_copies_changes_and_subscriptions() {
     own.restart();
     count([&mut other, &mut own], &[1, 2]);
     assert_eq!(Vec::from_iter(own.watches.restoring()), [FIRST]);
+    assert!(own.watches.take_restoring_changes()[&FIRST]);
     copy(&other, &mut own);
     assert_eq!((own.watches.restoring().count(), own.watches.history_bytes()), (0, other.watches.history_bytes()));
+    assert!(!own.watches.take_restoring_changes()[&FIRST]);
     own.tick(60_000);
     reader.resume(&mut own);
     assert_eq!(reader.read(&mut own), ["1 2 3 4", "live"]);
