@@ -316,9 +316,12 @@ async fn chain_continues_between_gateways_with_and_without_spans() {
 #[tokio::test]
 async fn full_backup_is_reported_only_with_a_restore_point() {
     let setup = Setup::new().await;
-    setup.inject(MARK, &[Problem(403, "forbidden")]);
-    setup.expect(8, "backup follow t", "forbidden").await;
+    setup.inject(MARK, &[Hang; 100]);
+    let mut follower = setup.follow("t");
+    setup.wait_for_request(MARK).await;
+    follower.kill().await.unwrap();
     assert!(setup.requests("/v1/last-backup").is_empty());
+    setup.mock.lock().faults.clear();
     setup.follow_once("t").await;
     assert_eq!(setup.requests("/v1/last-backup").len(), 1);
 }
