@@ -183,6 +183,11 @@ impl Damping {
         now >= self.retry_at
     }
 
+    /// Returns true if an operation of this leader has ended.
+    pub(super) fn has_operated(&self) -> bool {
+        self.cool_down_since.is_some()
+    }
+
     /// Returns true during the cool-down after an operation.
     #[must_use]
     pub fn is_cooling_down(&self, settings: &Settings, now: Instant) -> bool {

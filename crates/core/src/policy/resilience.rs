@@ -12,7 +12,7 @@
 //! | a node is draining | transfer leadership at once, and move the replica when a node is available |
 //! | a dead member has had no replacement for much longer | remove it if that improves fault tolerance |
 //! | one group per node: the group is below the minimum size and no node is idle | borrow a member of another group |
-//! | a learner is left over | remove it |
+//! | a learner is left over | remove it, unless it belongs to a move of load that is worth finishing |
 //! | two members share a zone or a host | move one of them to a zone or host with fewer members, if possible |
 //! | the group is above its target size | remove the worst placed members |
 //! | the successor is below the minimum size and cannot grow | merge it into this group |
@@ -20,7 +20,7 @@
 
 use super::damping::{Condition, Damping};
 use super::loss::{Loss, copy_time};
-use super::nodes::{Health, NodeHint};
+use super::nodes::{BUSY_PERMILLE, Health, NodeHint};
 use super::placement::{Crowding, Placement, may_host, pick, pick_many};
 use super::roster::{Roster, Voter, VoterState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation};
@@ -31,6 +31,9 @@ use std::time::Duration;
 
 /// The assumed speed at which a new replica catches up.
 pub(super) const CATCH_UP_BYTES_PER_SECOND: u64 = 64 << 20;
+
+/// An interrupted move is finished only if each learner's node has less than this share of the leader's work per core.
+const MAX_LEARNER_WORK: f64 = 0.75;
 
 /// Proposes an urgent repair: replacing dead members, growing to the target size, or draining a node.
 pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
@@ -46,7 +49,8 @@ pub(super) fn improve(
     memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
-    remove_learners(roster)
+    finish_move(situation, roster, memory)
+        .or_else(|| remove_learners(roster))
         .or_else(|| shed(situation, roster, memory, rng))
         .or_else(|| spread_domains(situation, roster, memory, rng))
         .or_else(|| split_at_maximum(situation, roster, memory, rng))
@@ -161,6 +165,39 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
     }
     let reason = Reason::Draining { node: first.node() };
     Some(proposal(roster.change(situation, &added, removed), reason))
+}
+
+/// Proposes to finish a move to less busy nodes that a leader change has interrupted. A new leader tries this once.
+///
+/// A saturated leader can stall and be deposed while it sends snapshots. If its successors discarded the copies,
+/// each of them would split its own group again.
+fn finish_move(situation: &Situation<'_>, roster: &Roster<'_>, memory: &Damping) -> Option<Proposal> {
+    let Situation { own, settings, .. } = *situation;
+    let is_wanted =
+        settings.switches.migrate && !settings.one_group_per_node() && own.load_permille >= BUSY_PERMILLE / 2;
+    if !is_wanted || roster.learners.len() != roster.size() || memory.has_operated() {
+        return None;
+    }
+    let voters = roster.staying(&[]);
+    let learners: Vec<&NodeHint> = roster.learners.iter().map(|node| situation.hint(*node)).collect::<Option<_>>()?;
+    // Copying inflates a learner's measured load, so compare the work.
+    let work = |hint: &NodeHint| hint.usage.map(|usage| usage.work as f64 / f64::from(usage.cpu_millicores.max(1)));
+    let limit = work(own)? * MAX_LEARNER_WORK;
+    let is_able =
+        |to: &&NodeHint| to.takes_work() && to.free_disk_bytes > 0 && work(to).is_some_and(|work| work < limit);
+    let crowding = |members: &[&NodeHint]| {
+        let beside = |index: usize| Placement { others: members[..index].to_vec(), zone: None, needed: false };
+        let each = members.iter().enumerate().map(|(index, member)| beside(index).crowding(member));
+        each.fold((0, 0), |(zone, host), crowding| (zone + crowding.zone, host + crowding.host))
+    };
+    if !learners.iter().all(is_able) || settings.switches.zones && crowding(&learners) > crowding(&voters) {
+        return None;
+    }
+    let to = learners.iter().min_by_key(|to| to.load_permille)?;
+    let reason =
+        Reason::Busier { from: own.node, from_permille: own.load_permille, to: to.node, to_permille: to.load_permille };
+    let action = roster.change(situation, &learners, roster.voters.iter().map(Voter::node).collect()).ok()?;
+    Some(Proposal { action, reason })
 }
 
 fn remove_learners(roster: &Roster<'_>) -> Option<Proposal> {

@@ -34,7 +34,7 @@ const FILLING_PERMILLE: u32 = 700;
 /// The time between two decisions about a group, with default settings.
 const DRAW_INTERVAL_SECONDS: u64 = 5;
 
-/// A node with any surplus offers about this many of the small groups that it leads for a move in each draw.
+/// The number of its small groups that a node with any surplus offers for a move in each round of draws.
 const MIN_OFFERS: usize = 2;
 
 /// Returns true if a group's load can move between two nodes without causing the balancer to move it back.
@@ -140,11 +140,13 @@ pub(super) fn migrate<'a>(
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
     let emptiest = Data { bytes: nodes.fewest_bytes()?, disk_permille: nodes.least_disk_space_permille() };
-    let has_surplus = |hint: &NodeHint| {
+    let has_much_data = |hint: &NodeHint| {
         let data = Data::of(hint, 0);
-        let is_uneven = nodes.fewest_replicas().is_some_and(|fewest| is_fuller(hint.replicas, fewest))
-            || data.is_heavier(emptiest, settings)
-            || data.is_filling(emptiest, settings);
+        data.is_heavier(emptiest, settings) || data.is_filling(emptiest, settings)
+    };
+    let has_surplus = |hint: &NodeHint| {
+        let is_uneven =
+            nodes.fewest_replicas().is_some_and(|fewest| is_fuller(hint.replicas, fewest)) || has_much_data(hint);
         // If each node should host only one group, there is nothing to even out. A replica then moves only if its node
         // hosts a second group. That happens when a group with too few members added the node for lack of idle nodes.
         hint.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node()
@@ -171,7 +173,10 @@ pub(super) fn migrate<'a>(
     let odds = |hint: &NodeHint| usize::try_from(draws_per_copy.saturating_mul(hint.replicas.into())).unwrap_or(1);
     let is_drawn = |hint: &&NodeHint| random_below(rng, odds(hint)) == 0;
     let helped = dependent.filter(is_drawn).max_by_key(|hint| hint.replicas);
-    let offers = has_surplus(own) && (!is_small || random_below(rng, own.leaders as usize) < MIN_OFFERS);
+    // The offers even out what the mean replica count does not show. They are drawn among all replicas if only counts
+    // differ, so that they add little to the moves above.
+    let among = if has_much_data(own) { own.leaders } else { own.replicas };
+    let offers = has_surplus(own) && (!is_small || random_below(rng, among as usize) < MIN_OFFERS);
     helped.into_iter().chain(offers.then_some(own)).find_map(|from| move_off(situation, roster, from, rng))
 }
 

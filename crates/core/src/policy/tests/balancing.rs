@@ -303,7 +303,7 @@ impl Cluster {
         let (id, leader, mut outcome) = (group.id, group.leader, Outcome::Done);
         match command {
             Command::ChangeMembers { add, remove, .. } => {
-                assert!(remove.iter().all(|node| group.members.remove(node)));
+                assert!(remove.iter().all(|node| group.members.remove(node) || group.learners.contains(node)));
                 assert!(add.iter().all(|(node, _)| group.members.insert(*node)));
                 assert_eq!(group.members.len(), 3);
                 group.learners.clear();
@@ -440,6 +440,22 @@ fn the_plan_of_a_deposed_leader_does_not_delay_its_successor() {
         }
         cluster.run(28);
         assert_eq!(cluster.member_sets().len(), 3, "{}", cluster.describe());
+    }
+}
+
+#[test]
+fn new_leaders_finish_the_moves_of_a_deposed_one() {
+    for seed in SEEDS {
+        let mut cluster = growing(seed);
+        cluster.run(1);
+        for (index, group) in cluster.groups.iter_mut().enumerate() {
+            if let Some((_, Command::ChangeMembers { add, .. })) = group.running.take() {
+                (group.leader, group.learners) = (NodeId(2 + index as u64 % 2), add.iter().map(|new| new.0).collect());
+                cluster.nodes.get_mut(&NodeId(1)).unwrap().runner.ended(cluster.now, group.id, Outcome::Failed);
+            }
+        }
+        cluster.run(60);
+        assert_eq!((cluster.groups.len(), cluster.member_sets().len()), (3, 3), "{}", cluster.describe());
     }
 }
 

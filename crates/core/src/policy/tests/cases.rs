@@ -317,8 +317,8 @@ fn leaders_shed_replicas_for_non_leading_node() {
     fixture.node(4).replicas = 9;
     fixture.node(3).replicas = 20;
     fixture.node(3).leaders = 0;
-    // One leader in twenty acts, and fewer if the copy takes long.
-    for (bytes, expected) in [(0, 30..80), (1 << 30, 4..25)] {
+    // One leader in twenty acts, and fewer if the copy takes long. Half of the 8 extra replicas move if they are small.
+    for (bytes, expected) in [(0, 190..290), (128 << 20, 30..80), (1 << 30, 4..25)] {
         fixture.load.bytes = bytes;
         let helped = (0..1000).filter(|seed| fixture.change(*seed) == Some((vec![4], vec![3], "fuller"))).count();
         assert!(expected.contains(&helped), "{helped}");
@@ -621,4 +621,27 @@ fn group_with_many_sessions_splits_and_its_halves_do_not_merge() {
     assert_eq!(fixture.first(1), None);
     fixture.session_permille = 10;
     assert_eq!(fixture.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")));
+}
+
+#[test]
+fn an_interrupted_move_is_finished_only_if_it_helps() {
+    let reason = |change: fn(&mut Fixture)| {
+        let mut fixture = Fixture::new(6);
+        fixture.members.extend((4..=6).map(|node| Member { role: Role::Learner, ..member(node) }));
+        for (hint, work) in fixture.nodes.iter_mut().zip([900, 900, 900, 300, 300, 300]) {
+            (hint.load_permille, hint.usage) = (work, Some(Usage { work: work.into(), ..Usage::default() }));
+        }
+        change(&mut fixture);
+        fixture.decide_at(at(1000), 1)[0].reason.name()
+    };
+    assert_eq!(reason(|_| ()), "busier");
+    let obstacles: [fn(&mut Fixture); 6] = [
+        |fixture| fixture.kill(5),
+        |fixture| fixture.node(1).load_permille = 100,
+        |fixture| fixture.node(4).usage = fixture.node(1).usage,
+        |fixture| fixture.zones(&["a", "b", "c", "a", "a", "b"]),
+        |fixture| fixture.settings.switches.migrate = false,
+        |fixture| fixture.memory.ended(Outcome::Failed, &fixture.settings, at(0), &mut Rng::new(1)),
+    ];
+    assert_eq!(obstacles.map(reason), ["leftover_learner"; 6]);
 }

@@ -200,10 +200,12 @@ fn large_replicas_are_paced_by_their_bytes_and_delay_no_leadership() {
     let mut cluster = Cluster::new(6, 96, LARGE);
     cluster.run(300);
     // Each of three nodes may send 512 MiB in 10 s.
-    assert!((15..=21).contains(&cluster.copies), "{}", cluster.copies);
+    let sent: Vec<u32> = cluster.hints()[..3].iter().map(|hint| 96 - hint.replicas).collect();
+    assert!(sent.iter().all(|sent| (5..=7).contains(sent)), "{sent:?}");
+    let left = 144 - u64::from(sent.iter().sum::<u32>());
     assert!(cluster.hints()[0].leaders < 40);
     let Surplus { replicas, bytes, .. } = cluster.runners[0].balancing().unwrap();
-    assert!(replicas.abs_diff(144 - cluster.copies as u64) <= 3 && bytes == replicas * LARGE, "{replicas}, {bytes}");
+    assert!(replicas.abs_diff(left) <= 3 && bytes == replicas * LARGE, "{replicas}, {bytes}");
 }
 
 #[test]
