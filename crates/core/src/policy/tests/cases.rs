@@ -1,7 +1,7 @@
 //! Tests of each policy's response to a single condition.
 
 use super::fixture::{Fixture, member};
-use crate::group::Role;
+use crate::group::{Member, Role};
 use crate::policy::{
     Action, Busy, Cost, GroupLoad, Health, Measure, Outcome, Settings, SettingsError, Side, Switches, Usage,
 };
