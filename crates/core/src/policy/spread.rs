@@ -34,7 +34,7 @@ const FILLING_PERMILLE: u32 = 700;
 /// The time between two decisions about a group, with default settings.
 const DRAW_INTERVAL_SECONDS: u64 = 5;
 
-/// A node with any surplus offers about this many of the small groups that it leads for a move in each draw.
+/// The number of its small groups that a node with any surplus offers for a move in each round of draws.
 const MIN_OFFERS: usize = 2;
 
 /// Returns true if a group's load can move between two nodes without causing the balancer to move it back.
@@ -140,11 +140,13 @@ pub(super) fn migrate<'a>(
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
     let emptiest = Data { bytes: nodes.fewest_bytes()?, disk_permille: nodes.least_disk_space_permille() };
-    let has_surplus = |hint: &NodeHint| {
+    let has_much_data = |hint: &NodeHint| {
         let data = Data::of(hint, 0);
-        let is_uneven = nodes.fewest_replicas().is_some_and(|fewest| is_fuller(hint.replicas, fewest))
-            || data.is_heavier(emptiest, settings)
-            || data.is_filling(emptiest, settings);
+        data.is_heavier(emptiest, settings) || data.is_filling(emptiest, settings)
+    };
+    let has_surplus = |hint: &NodeHint| {
+        let is_uneven =
+            nodes.fewest_replicas().is_some_and(|fewest| is_fuller(hint.replicas, fewest)) || has_much_data(hint);
         // If each node should host only one group, there is nothing to even out. A replica then moves only if its node
         // hosts a second group. That happens when a group with too few members added the node for lack of idle nodes.
         hint.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node()
@@ -171,10 +173,12 @@ pub(super) fn migrate<'a>(
     let odds = |hint: &NodeHint| usize::try_from(draws_per_copy.saturating_mul(hint.replicas.into())).unwrap_or(1);
     let is_drawn = |hint: &&NodeHint| random_below(rng, odds(hint)) == 0;
     let helped = dependent.filter(is_drawn).max_by_key(|hint| hint.replicas);
-    // A group with a large share of the node's bytes is offered more often, because only such groups even out bytes.
-    let rivals = u64::from(own.leaders).min(own.bytes.checked_div(situation.group.load.bytes).unwrap_or(u64::MAX));
+    // The offers even out what the mean replica count does not show. If only counts differ, they are drawn among all
+    // replicas, so that they add little to the moves above. Otherwise a group with many of the bytes has better odds.
+    let by_bytes = u64::from(own.leaders).min(own.bytes / situation.group.load.bytes.max(1));
+    let among = if has_much_data(own) { by_bytes } else { own.replicas.into() };
     let is_urgent = own.replicas > settings.max_replicas_per_node || Data::of(own, 0).is_filling(emptiest, settings);
-    let offers = has_surplus(own) && (!is_small || is_urgent || random_below(rng, rivals as usize) < MIN_OFFERS);
+    let offers = has_surplus(own) && (!is_small || is_urgent || random_below(rng, among as usize) < MIN_OFFERS);
     helped.into_iter().chain(offers.then_some(own)).find_map(|from| move_off(situation, roster, from, rng))
 }
 
