@@ -43,6 +43,10 @@ const PREEMPTION_TIMEOUTS: u32 = 2;
 /// The limit of the exponential backoff of election timeouts, in doublings.
 const MAX_BACKOFF_DOUBLINGS: u32 = 4;
 
+/// A node with many replicas extends its election timeouts by this many heartbeat intervals, because a heartbeat can
+/// wait behind the messages of all other groups.
+const BACKLOG_HEARTBEATS: u32 = 5;
+
 /// The state of the follower role.
 #[derive(Clone, Debug)]
 pub(crate) struct Follower {
@@ -58,6 +62,7 @@ impl Follower {
     /// Creates a follower without a leader. Every call draws a new random election timeout.
     pub(crate) fn waiting(cx: &mut Context<'_>) -> Self {
         let wait = cx.rng.duration_between(cx.config.election_min, cx.config.election_max);
+        let wait = if cx.has_many_replicas() { wait + cx.config.heartbeat * BACKLOG_HEARTBEATS } else { wait };
         Self { leader: None, last_contact: cx.now.instant, election_at: cx.now.instant.after(wait) }
     }
 }
