@@ -8,6 +8,7 @@ use scatter_protocol::types::NodeId;
 use scatter_wire::{Description, NodeInfo, NodeState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -59,7 +60,7 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
     let mut waiting: VecDeque<Recipient> = shared.config.seeds.iter().map(recipient).collect();
     waiting.extend(shared.cache.view().members().map(|member| Recipient::Node(member.node)));
     waiting.extend(shared.nodes.known().into_iter().map(Recipient::Node));
-    let mut queried = BTreeSet::new();
+    let (mut queried, busy) = (BTreeSet::new(), AtomicUsize::new(0));
     let mut queries = FuturesUnordered::new();
     loop {
         while queries.len() < CONCURRENCY
@@ -70,7 +71,7 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
                 Recipient::Seed(_) => true,
             };
             if new {
-                queries.push(query(Arc::clone(shared), recipient));
+                queries.push(query(shared, recipient, &busy));
             }
         }
         match tokio::time::timeout_at(deadline, queries.next()).await {
@@ -100,7 +101,8 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
             }
         }
     }
-    survey.incomplete |= queried.len() >= MAX_NODES;
+    // A node that refuses is alive, whatever gossip says.
+    survey.incomplete |= queried.len() >= MAX_NODES || busy.load(Ordering::Relaxed) > 0;
     survey.reconcile_errors(&queried);
     let silent: BTreeSet<Arc<str>> = survey.unreached.keys().flat_map(|node| shared.nodes.addresses(*node)).collect();
     survey.silent_seeds.retain(|seed, _| !silent.contains(seed.as_str()));
@@ -115,18 +117,26 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
     survey
 }
 
-/// Asks again while the node refuses. It is alive, so the survey must end as incomplete if it gets no description.
-async fn query(shared: Arc<Shared>, recipient: Recipient) -> (Recipient, Result<Description, NodeError>) {
-    loop {
-        let answer = match &recipient {
+/// Asks again while the node refuses, and counts it in `busy` meanwhile.
+async fn query(
+    shared: &Shared,
+    recipient: Recipient,
+    busy: &AtomicUsize,
+) -> (Recipient, Result<Description, NodeError>) {
+    let ask = || async {
+        match &recipient {
             Recipient::Node(node) => shared.describe_node(*node).await,
             Recipient::Seed(address) => shared.describe_address(address).await,
-        };
-        if !matches!(answer, Err(NodeError::Busy(_))) {
-            return (recipient, answer);
         }
+    };
+    let mut answer = ask().await;
+    while matches!(answer, Err(NodeError::Busy(_))) {
+        busy.fetch_add(1, Ordering::Relaxed);
         tokio::time::sleep(BUSY_RETRY_DELAY).await;
+        answer = ask().await;
+        busy.fetch_sub(1, Ordering::Relaxed);
     }
+    (recipient, answer)
 }
 
 /// Returns every node that a description mentions.

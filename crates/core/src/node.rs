@@ -503,6 +503,7 @@ impl Node {
             invitations: &mut self.invitations,
             probing: &mut self.probing,
             heartbeats: &mut self.heartbeats,
+            has_many_replicas: self.index.replicas().max(self.replicas.len()) >= self.config.many_replicas,
             was_asked_to_recover: self.was_asked_to_recover,
         }
     }

@@ -35,6 +35,10 @@ pub(crate) struct Index {
 }
 
 impl Index {
+    pub(super) fn replicas(&self) -> usize {
+        self.of.len()
+    }
+
     pub(super) fn set_deadline(&mut self, group: GroupId, at: Option<Instant>) {
         if let Some(known) = self.of.get_mut(&group) {
             exchange(&mut self.deadlines, known.deadline, at, group);

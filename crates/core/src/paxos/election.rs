@@ -62,7 +62,7 @@ impl Follower {
     /// Creates a follower without a leader. Every call draws a new random election timeout.
     pub(crate) fn waiting(cx: &mut Context<'_>) -> Self {
         let wait = cx.rng.duration_between(cx.config.election_min, cx.config.election_max);
-        let wait = if cx.has_many_replicas() { wait + cx.config.heartbeat * BACKLOG_HEARTBEATS } else { wait };
+        let wait = if cx.has_many_replicas { wait + cx.config.heartbeat * BACKLOG_HEARTBEATS } else { wait };
         Self { leader: None, last_contact: cx.now.instant, election_at: cx.now.instant.after(wait) }
     }
 }
@@ -475,7 +475,7 @@ impl ReplicaState {
     /// disks and networks. A node with many replicas starts at twice the time, because its groups campaign together.
     fn candidate_timeout(&self, cx: &Context<'_>) -> Duration {
         let doubled = self.failed_elections.saturating_sub(1).or_bug(Bug::NoElectionBackoff, || 0);
-        cx.config.candidate_timeout * (1 << doubled.clamp(cx.has_many_replicas().into(), MAX_BACKOFF_DOUBLINGS))
+        cx.config.candidate_timeout * (1 << doubled.clamp(cx.has_many_replicas.into(), MAX_BACKOFF_DOUBLINGS))
     }
 
     /// Returns the time after which a leader without replies from a quorum steps down. It doubles with each ballot that

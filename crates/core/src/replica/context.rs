@@ -54,6 +54,8 @@ pub(crate) struct Context<'a> {
     pub(crate) probing: &'a mut Probing,
     /// The node's state for coalesced heartbeats.
     pub(crate) heartbeats: &'a mut Heartbeats,
+    /// See [`Config::many_replicas`]. `local_replicas` cannot tell, because it is empty during a node heartbeat.
+    pub(crate) has_many_replicas: bool,
     /// While this is false, no local replica is in an unsafe recovery, so timers need not look for one.
     pub(crate) was_asked_to_recover: bool,
 }
@@ -65,16 +67,11 @@ impl Context<'_> {
         self.write
     }
 
-    /// See [`Config::many_replicas`].
-    pub(crate) fn has_many_replicas(&self) -> bool {
-        self.local_replicas.len() + 1 >= self.config.many_replicas
-    }
-
     /// Returns the interval of the heartbeats that a group sends itself, while no node heartbeat covers it. With many
     /// replicas the interval doubles, as far as three heartbeats still fit into an election timeout and a lease.
     pub(crate) fn group_heartbeat(&self) -> Duration {
         let Config { heartbeat, election_min, lease, .. } = *self.config;
-        if self.has_many_replicas() { (election_min.min(lease) / 3).clamp(heartbeat, heartbeat * 2) } else { heartbeat }
+        if self.has_many_replicas { (election_min.min(lease) / 3).clamp(heartbeat, heartbeat * 2) } else { heartbeat }
     }
 
     /// Returns one replica's share of the node's cache of applied entries, in bytes.

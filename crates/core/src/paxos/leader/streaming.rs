@@ -92,7 +92,7 @@ impl Leading<'_> {
             let (name, first) = (peer.name, peer.next);
             // A silent member that the quorum does not need gets one heartbeat per election timeout.
             if !round
-                && cx.has_many_replicas()
+                && cx.has_many_replicas
                 && !peer.has_replied_recently(cx)
                 && self.leader.has_active_quorum(self.state, cx.config.election_min, cx)
                 && let Some(peer) = self.leader.peers.get_mut(&node)

@@ -178,6 +178,7 @@ impl<'a> Recorder<'a> {
                 if !boundaries.is_some_and(|boundaries| self.layout.follow(&boundaries)) {
                     return Err(failure);
                 }
+                print_stderr(&format!("dividing the watches again: {}", failure.text));
             }
             Stop::NoSpans(failure) => {
                 let Some(segments) = self.layout.as_segments().filter(Layout::is_exact) else {
