@@ -277,9 +277,9 @@ fn check_group_sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings)
         let (id, members) = (cell(&group["id"]), list(group, "members"));
         let learners = members.iter().filter(|member| member["role"] == "learner").count();
         let voters = (members.len() - learners) as u64;
-        let is_reported = findings.has(&["under_replicated", "no_majority"], &id);
+        let is_reported = || findings.has(&["under_replicated", "no_majority"], &id);
         // Skip groups with a learner, which will soon become a voter.
-        if voters < wanted && learners == 0 && !is_reported {
+        if voters < wanted && learners == 0 && !is_reported() {
             let text = format!("group {id} has {voters} of {wanted} voters, and no spare node is available");
             findings.add("below_target", text, Some(&id), None);
         }
