@@ -20,13 +20,13 @@ fn heartbeats(many_replicas: usize) -> [usize; 2] {
     let counts = ["A -> B", "A -> C"].map(|link| cluster.trace.iter().filter(|line| line.contains(link)).count());
 
     // The silent member catches up when it returns, without an election.
-    let ballot = cluster.status('A').unwrap().ballot;
+    let ballot = cluster.status('A').expect("a replica").ballot;
     cluster.crash('C');
     cluster.put('A', "key", "value");
     cluster.run(100);
     cluster.start('C');
     cluster.run(1500);
-    let [leader, returned] = ['A', 'C'].map(|letter| cluster.status(letter).unwrap());
+    let [leader, returned] = ['A', 'C'].map(|letter| cluster.status(letter).expect("a replica"));
     assert_eq!((returned.ballot, returned.applied), (ballot, leader.decided));
     counts
 }

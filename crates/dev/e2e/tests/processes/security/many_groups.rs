@@ -43,7 +43,7 @@ async fn split(cluster: &Cluster, security: &Security) {
     let client = Client::start_with_tls(config, tls(security, "admin")).expect("a client");
     for step in (0..GROUPS.ilog2()).rev().map(|power| 1 << power) {
         let mut missing =
-            Vec::from_iter((step..GROUPS).step_by(2 * step as usize).map(|it| Key::new(key(it)).unwrap()));
+            Vec::from_iter((step..GROUPS).step_by(2 * step as usize).map(|it| Key::new(key(it)).expect("a key")));
         let begun = Instant::now();
         while !missing.is_empty() {
             assert!(begun.elapsed() < wait::TIMEOUT, "{} splits are missing", missing.len());
@@ -75,7 +75,7 @@ async fn flood(node: &Member, security: &Security) -> usize {
     let options = ConnectionOptions { dialler, connect_timeout, ..ConnectionOptions::default() };
     let connection = Connection::connect(&node.peer.to_string(), options).await.expect("a connection");
     let mut descriptions = 0;
-    for call in Vec::from_iter((0..GROUPS).map(|_| connection.call(ClientBody::Describe, 500, 0).unwrap())) {
+    for call in Vec::from_iter((0..GROUPS).map(|_| connection.call(ClientBody::Describe, 500, 0).expect("sent"))) {
         match call.await.expect("a reply") {
             ReplyBody::Description { .. } => descriptions += 1,
             reply => assert!(matches!(reply, ReplyBody::Refused { refusal: Refusal::Overloaded, .. }), "{reply:?}"),
