@@ -62,6 +62,15 @@ class Page:
     def text(self, css: str) -> str:
         return self.find(css).text
 
+    def click(self, selector: str) -> None:
+        """Clicks an element, and looks it up again if the page has redrawn it meanwhile."""
+
+        def attempt() -> bool:
+            self.find(selector).click()
+            return True
+
+        eventually(attempt, f"cannot click {selector}")
+
     def expect(self, css: str, *texts: str):
         """Waits until the element contains all of `texts`."""
         eventually(lambda: all(text in self.text(css) for text in texts), lambda: f"{texts} in {self.text(css)}")

@@ -106,7 +106,7 @@ def test_shows_a_gap(page, fake):
     page.open(server.address)
     page.expect("#problems", "1 key range has no owner", "keys are unavailable")
     assert page.all("#arcs > a.gap") and page.all("#signs > .gap")
-    page.find("#problems .title").click()
+    page.click("#problems .title")
     page.expect("#panel", "Gap", "No group owns")
     page.screenshot("gap")
 

@@ -78,7 +78,7 @@ def test_a_degraded_node_is_a_warning_until_it_recovers(page: Page, fake: Serve)
     page.expect("#problems", "1 node is degraded", "node-02", "slow disk reads (20.5 ms; its peers: 0.31 ms)")
     page.expect("#nodes", "degraded")
     page.screenshot("degraded", whole=True)
-    page.find("#problems .title").click()
+    page.click("#problems .title")
     page.expect("#panel", "slow disk reads")
     node.degraded = None
     page.expect("#state", "The cluster is healthy")
