@@ -257,7 +257,7 @@ pub struct NodeLoad {
     pub operations_permille: u32,
     /// The reason why the policies cannot move load off this node, if any.
     pub blocked: Option<Blocked>,
-    /// What is left to move in the cluster, while this node takes part in evening it out.
+    /// The cluster's remaining surplus, while this node takes part in balancing.
     pub balancing: Option<Surplus>,
 }
 

@@ -22,7 +22,7 @@ const TRANSFERS_PER_OPERATION: f64 = 256.0;
 /// the nodes can measure and gossip it.
 const LOAD_PER_OPERATION: f64 = 100.0;
 
-/// What a proposal takes from its node's [`Budget`].
+/// The charge of a proposal against its node's [`Budget`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cost {
     /// One of [`Settings::operations_per_node`].

@@ -3,7 +3,7 @@
 use super::{NodeHint, Settings};
 use std::collections::BTreeMap;
 
-/// What the nodes hold beyond their even shares, summed over the cluster.
+/// The replicas, bytes and leaderships that nodes hold beyond their even shares, summed over the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Surplus {
     /// The number of replicas.
