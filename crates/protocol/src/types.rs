@@ -137,6 +137,8 @@ impl FeatureLevel {
     pub const INTEGRITY: Self = Self(7);
     /// The level after release 8f92a4f8. `docs/reference/formats.md` lists its changes.
     pub const RETENTION: Self = Self(8);
+    /// The level after release a0fda3c9. `docs/reference/formats.md` lists its changes.
+    pub const GROWTH: Self = Self(9);
 }
 
 number! {

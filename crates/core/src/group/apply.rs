@@ -203,7 +203,7 @@ impl<S: Store> ApplyContext<'_, S> {
     pub(super) fn record_in_lane(&mut self, lane: &LaneUse, outcome: &CommandOutcome) {
         let mut forgotten = self.lanes.record(lane, self.state.revision, outcome, self.limits);
         if self.state.has_integrity_level() {
-            let expired = self.lanes.expire(self.state.revision, self.limits);
+            let expired = self.lanes.expire(self.state.revision, self.state.feature_level, self.limits);
             forgotten = forgotten.max(expired.or_bug(Bug::LaneExpiredSilently, || None));
         }
         if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {

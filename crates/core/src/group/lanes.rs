@@ -13,7 +13,7 @@ use crate::command::{CommandOutcome, LaneUse, Outcome};
 use crate::planted::{self, Bug};
 use crate::store::{Batch, Read, StoreError, Visit};
 use crate::txn::TxnOutcome;
-use crate::types::{ClientId, GroupId, Slot, Version};
+use crate::types::{ClientId, FeatureLevel, GroupId, Slot, Version};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -185,9 +185,9 @@ impl Lanes {
     }
 
     /// Evicts a few lanes whose TTL has passed at `revision`. Returns the highest evicted revision.
-    pub(super) fn expire(&mut self, revision: Version, limits: &Limits) -> Option<Version> {
+    pub(super) fn expire(&mut self, revision: Version, level: FeatureLevel, limits: &Limits) -> Option<Version> {
         let cutoff = Version(revision.0.saturating_sub(limits.lane_ttl_micros));
-        let candidates = self.len().saturating_sub(limits.min_lanes).min(EXPIRY_STEP);
+        let candidates = self.len().saturating_sub(limits.min_lanes_at(level)).min(EXPIRY_STEP);
         let expired = self.lru_order().take(candidates).take_while(|lane| lane.revision < cutoff).count();
         (0..expired).map(|_| self.evict_oldest()).max()
     }

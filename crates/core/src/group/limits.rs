@@ -1,6 +1,7 @@
 //! The limits of a state machine.
 
 use crate::session::{MAX_BINDING_BYTES, MAX_BINDINGS, MAX_SESSIONS};
+use crate::types::FeatureLevel;
 
 /// The limits on a group's deduplication state and caches. Unless marked as local, a limit affects the replicated state
 /// and must be equal on all replicas. Only tests and the simulator change the defaults.
@@ -9,6 +10,7 @@ pub struct Limits {
     /// The maximum number of lanes (entries in the deduplication table) in a group.
     pub max_lanes: usize,
     /// The number of most recently used lanes that never expire. They keep recent writes retryable after a clock jump.
+    /// From feature level 9, a sixteenth of them remain, because a node keeps them for each of its replicas.
     pub min_lanes: usize,
     /// The amount by which the group's revision must exceed a lane's before the lane expires.
     pub lane_ttl_micros: u64,
@@ -55,6 +57,11 @@ pub struct Limits {
 const NODE_RECENT_KEYS: usize = 1 << 18;
 
 impl Limits {
+    /// Returns the number of lanes that never expire at `level`.
+    pub(super) fn min_lanes_at(&self, level: FeatureLevel) -> usize {
+        if level >= FeatureLevel::GROWTH { self.min_lanes.div_ceil(16) } else { self.min_lanes }
+    }
+
     /// Returns the limit `recent_keys` for each replica of a node that has `replicas` of them.
     pub(crate) fn recent_keys_among(&self, replicas: usize) -> usize {
         self.recent_keys.min(NODE_RECENT_KEYS / replicas.max(1))

@@ -56,6 +56,9 @@ fn old_lanes_expire_from_level_7_and_their_retries_are_not_applied() {
         (FeatureLevel::INTEGRITY, 1, 700_000_000, true),
         (FeatureLevel::INTEGRITY, 1, 500_000_000, false),
         (FeatureLevel::INTEGRITY, 2, 700_000_000, false),
+        (FeatureLevel::RETENTION, 16, 700_000_000, false),
+        (FeatureLevel::GROWTH, 16, 700_000_000, true),
+        (FeatureLevel::GROWTH, 32, 700_000_000, false),
         (FeatureLevel::SESSIONS, 1, 700_000_000, false),
     ] {
         let mut ring = Ring::with(&[], Limits { min_lanes, ..Limits::default() }, level);

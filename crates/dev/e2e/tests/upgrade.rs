@@ -238,16 +238,28 @@ impl Upgrade {
         Request::new("PUT", "/v1/session/create").with_body(body.as_bytes()).call(self.consul.address).expect("a reply")
     }
 
-    /// Checks that every group has the newest feature level, and that the level's requests succeed.
-    fn check_newest_level_works(&self) {
-        wait::until_true("every group has level 8", || {
+    /// Checks that every group has the feature level `level`, and that the newest requests succeed.
+    fn check_level_is(&self, level: u16) {
+        wait::until_true("every group has the expected level", || {
             let status = self.cluster.nodes[0].status();
-            status["replicas"].as_array().into_iter().flatten().filter(|it| it["feature_level"] == 8).count() == 3
+            status["replicas"].as_array().into_iter().flatten().filter(|it| it["feature_level"] == level).count() == 3
         });
         wait::until_true("a session without a TTL", || self.create_consul_session("{}").status == 200);
         wait::until_true("a mark", || {
             Request::new("POST", "/v1/marks").call(self.current_gateway).is_ok_and(|it| it.status == 201)
         });
+    }
+
+    /// Checks that the last release rejects a store of the new feature level, and leaves it intact.
+    fn check_late_rollback_is_rejected(&mut self) {
+        let node = &mut self.cluster.nodes[0];
+        let id = node.id();
+        assert!(node.terminate().success());
+        install(node, RELEASED);
+        node.start();
+        assert!(!node.wait().success());
+        node.wait_for_log("it has format 6");
+        start_node(node, CURRENT, &id);
     }
 
     fn check_followers_serve_reads(&self) {
@@ -390,7 +402,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_cut_has_fixed_keys();
-        upgrade.check_newest_level_works();
+        upgrade.check_level_is(8);
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -417,6 +429,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.check_watches_and_sessions_work();
 
     // The level is held, so the last release can still replay a node's log and serve its data.
+    upgrade.check_level_is(8);
     upgrade.kill_and_start(0, RELEASED);
     upgrade.kill_and_start(0, CURRENT);
 
@@ -428,12 +441,10 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 
     // The releases have applied the same entries on different nodes, and must have produced the same state.
     upgrade.operator.wait_for_agreement();
-    upgrade.check_newest_level_works();
+    upgrade.check_level_is(9);
     upgrade.check_watches_and_sessions_work();
     upgrade.check_release_meets_metadata();
-    // Both releases have the same feature level and store format, so a finished upgrade can be rolled back too.
-    upgrade.kill_and_start(1, RELEASED);
-    upgrade.operator.wait_for_agreement();
+    upgrade.check_late_rollback_is_rejected();
     // The last release has recorded this idempotency key, so the counters must not change.
     increment_counters(upgrade.current_gateway, "total-", "total-0");
     upgrade.transactions.finish(upgrade.current_gateway);

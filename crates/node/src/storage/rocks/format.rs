@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 
 /// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
 /// the previous release cannot read, especially after a RocksDB upgrade.
-///
+const FORMAT: u32 = 6;
 /// A store gets this version with feature level 8, or with its first [lost span](super::damage), which older releases
 /// would read.
-const FORMAT: u32 = 5;
+const RETENTION_FORMAT: u32 = 5;
 /// The format version of a store whose groups support replica checks.
 const INTEGRITY_FORMAT: u32 = 4;
 /// The format version of a store whose groups support sessions, but no later feature.
@@ -53,8 +53,10 @@ pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
 
 /// Returns the format version that a store needs for a group of this feature level.
 fn format_for(level: FeatureLevel) -> u32 {
-    if level >= FeatureLevel::RETENTION {
+    if level >= FeatureLevel::GROWTH {
         FORMAT
+    } else if level >= FeatureLevel::RETENTION {
+        RETENTION_FORMAT
     } else if level >= FeatureLevel::INTEGRITY {
         INTEGRITY_FORMAT
     } else if level >= FeatureLevel::SESSIONS {
@@ -95,7 +97,7 @@ impl RocksStore {
 
 /// Durably records the format version that a store with lost spans needs.
 pub(super) fn record_lost_spans(path: &Path) -> std::io::Result<()> {
-    raise_format(path, FORMAT).map_err(std::io::Error::other)
+    raise_format(path, RETENTION_FORMAT).map_err(std::io::Error::other)
 }
 
 fn raise_format(path: &Path, format: u32) -> Result<(), StoreError> {
@@ -198,7 +200,7 @@ mod tests {
     #[test]
     fn raised_format_survives_reopening() {
         let directory = tempfile::tempdir().unwrap();
-        for (level, format) in [(3, 1), (4, 2), (5, 2), (3, 2), (6, 3), (4, 3), (7, 4), (8, 5), (7, 5)] {
+        for (level, format) in [(3, 1), (4, 2), (5, 2), (3, 2), (6, 3), (4, 3), (7, 4), (8, 5), (7, 5), (9, 6)] {
             open(directory.path()).unwrap().raise_format_for(|| Some(FeatureLevel(level))).unwrap();
             assert_eq!(check_format(directory.path()), Ok(Some(format)));
         }
