@@ -37,6 +37,9 @@ const DRAW_INTERVAL_SECONDS: u64 = 5;
 /// The number of its small groups that a node with any surplus offers for a move in each round of draws.
 const MIN_OFFERS: usize = 2;
 
+/// A difference of this many leaderships is no fluctuation, so it waits for only a third of the damping time.
+const LOPSIDED_LEADERS: u32 = 64;
+
 /// Returns true if a group's load can move between two nodes without causing the balancer to move it back.
 fn keeps_load_even(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> bool {
     let GroupLoad { operations_per_second: operations, .. } = situation.group.load;
@@ -286,7 +289,9 @@ pub(super) fn spread_leaders(
         // away from them again.
         .filter(|to| !settings.switches.latency || latency::is_near(situation, roster, to.node))
         .collect();
-    if !memory.has_held(Condition::TopHeavy, !lighter.is_empty(), settings.damping, now, rng) || !may_draw {
+    let is_lopsided = lighter.iter().any(|to| to.leaders + LOPSIDED_LEADERS <= own.leaders);
+    let damping = if is_lopsided { settings.damping / 3 } else { settings.damping };
+    if !memory.has_held(Condition::TopHeavy, !lighter.is_empty(), damping, now, rng) || !may_draw {
         return None;
     }
     lighter.sort_by_key(|to| (to.leaders, to.node));

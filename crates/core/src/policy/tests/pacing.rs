@@ -161,9 +161,9 @@ fn leaderships_spread_within_a_minute_and_move_about_once() {
     for interval in [Duration::from_secs(5), POLL_INTERVAL] {
         let mut cluster = Cluster::new(0, 2048, LARGE);
         (0..3).for_each(|_| cluster.join(interval));
-        cluster.run(55);
+        cluster.run(40);
         cluster.assert_even(|hint| hint.leaders);
-        cluster.run(150);
+        cluster.run(165);
         cluster.assert_calm();
         assert!(cluster.transfers < 1550, "{} transfers instead of 1365", cluster.transfers);
     }
