@@ -18,6 +18,10 @@
 //! A leader omits its own heartbeat to a member that has applied the whole log and acknowledges node heartbeats. It
 //! sends entries as usual, so a group in a set may be busy. `heartbeats/read_rounds.rs` uses the same messages for
 //! reads.
+//!
+//! A node with [many replicas](Config::many_replicas) cannot afford the groups' own heartbeats: they would delay the
+//! acknowledgements that end them. It omits them as soon as it *sends* a node heartbeat, and replaces a dropped set at
+//! once. The proposal of that set resets the followers' election timeouts.
 
 mod read_rounds;
 
@@ -70,6 +74,12 @@ pub struct HeartbeatGroup {
 
 codec_struct!(HeartbeatGroup { group, incarnation, ballot });
 
+impl HeartbeatGroup {
+    fn leader(&self) -> ReplicaName {
+        ReplicaName { group: self.group, node: self.ballot.node, incarnation: self.ballot.incarnation }
+    }
+}
+
 /// The fields of a node heartbeat, which acts as an empty `Accept` for every group in a set.
 pub(crate) struct NodeHeartbeat {
     pub(crate) generation: u64,
@@ -104,6 +114,10 @@ struct OutgoingSet {
 }
 
 impl OutgoingSet {
+    fn is_acknowledged(&self) -> bool {
+        self.echoed > Instant(0)
+    }
+
     /// Returns the number of the freshness request that the next heartbeat may answer, or zero for none. A follower
     /// sends such a request to learn how stale its data can be. Without leases, the request is answered only after the
     /// peer has acknowledged a heartbeat that was sent after the request arrived.
@@ -193,11 +207,26 @@ impl Node {
         let (groups, without): (Vec<HeartbeatGroup>, Vec<HeartbeatGroup>) =
             groups.into_iter().partition(|member| follows(from, member));
         let without = without.into_iter().map(|member| member.group).collect();
+        if self.has_many_replicas() {
+            self.reset_election_timeouts(now, &groups, effects);
+        }
         let generation = self.heartbeats.number(&self.record);
         let asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
         let generation = generation.or_bug(Bug::HeartbeatSetIdReused, || proposal);
         self.heartbeats.incoming.insert(from, IncomingSet { proposal, generation, groups, asked, checked_at: None });
         send_to_peer(effects, from, PeerMessage::HeartbeatSetAck { proposal, generation, without });
+    }
+
+    /// Resets the election timeouts of `groups`, which must follow the leaders of their ballots.
+    fn reset_election_timeouts(&mut self, now: Now, groups: &[HeartbeatGroup], effects: &mut Effects) {
+        let mut replicas = std::mem::take(&mut self.replicas);
+        let mut cx = self.context(now, effects);
+        for member in groups {
+            if let Some(replica) = replicas.get_mut(&member.group) {
+                replica.follow(member.leader(), &mut cx);
+            }
+        }
+        self.replicas = replicas;
     }
 
     /// Activates a heartbeat set that the peer has accepted.
@@ -306,10 +335,17 @@ impl Node {
         self.heartbeats.outgoing.insert(from, given);
     }
 
-    /// Discards a heartbeat set that the peer has dropped.
-    pub(crate) fn on_heartbeat_set_dropped(&mut self, from: NodeId, generation: u64) {
-        if self.heartbeats.outgoing.get(&from).is_some_and(|given| given.generation == Some(generation)) {
-            self.heartbeats.outgoing.remove(&from);
+    /// Discards or replaces a heartbeat set that the peer has dropped.
+    pub(crate) fn on_heartbeat_set_dropped(&mut self, now: Now, from: NodeId, generation: u64) {
+        let has_many_replicas = self.has_many_replicas();
+        let Heartbeats { outgoing, scan_at, .. } = &mut self.heartbeats;
+        let Some(given) = outgoing.get_mut(&from).filter(|given| given.generation == Some(generation)) else { return };
+        if has_many_replicas {
+            given.generation = None;
+            // A peer that drops every set gets one proposal per heartbeat interval.
+            *scan_at = (*scan_at).min(if given.is_acknowledged() { now.instant } else { given.heartbeat_at });
+        } else {
+            outgoing.remove(&from);
         }
     }
 }
@@ -330,30 +366,39 @@ impl Heartbeats {
         if cx.disk_stalled {
             self.outgoing.clear();
         }
-        let due = |given: &OutgoingSet| given.generation.is_some() && given.heartbeat_at <= now;
+        // A scan may replace any set. An early heartbeat covers the round trip of that proposal.
+        let is_early = cx.has_many_replicas && self.scan_at <= now;
+        let due = |given: &OutgoingSet| given.generation.is_some() && (given.heartbeat_at <= now || is_early);
         let nodes: Vec<NodeId> = self.outgoing.iter().filter(|(_, given)| due(given)).map(|(node, _)| *node).collect();
         for node in nodes {
             let Some(given) = self.outgoing.get_mut(&node) else { continue };
             let Some(generation) = given.generation else { continue };
             let (freshness_reply, asked_at) = (given.freshness_reply(cx.config), given.asked_at);
             let mut except = Vec::new();
-            let holds = given.groups.iter().all(|member| {
+            let (size, is_acknowledged) = (given.groups.len(), given.is_acknowledged());
+            given.groups.retain(|member| {
                 let Some(mut leading) = replicas.get_mut(&member.group).and_then(|replica| replica.leading()) else {
                     return false;
                 };
                 if freshness_reply != 0 && !leading.is_peer_fresh(node, generation, asked_at, cx) {
                     except.push(member.group);
                 }
-                leading.join_node_heartbeat(node, member, sent_at)
+                let has_joined = leading.join_node_heartbeat(node, member, sent_at);
+                if has_joined && cx.has_many_replicas {
+                    leading.omit_own_heartbeat(node, generation, is_acknowledged, cx);
+                }
+                has_joined
             });
-            if holds {
-                given.heartbeat_at = now.after(cx.config.heartbeat);
+            if given.groups.len() == size {
+                given.heartbeat_at = now.after(cx.group_heartbeat());
                 let lease_nanos = if cx.config.read_mode == ReadMode::Lease { nanos(cx.config.lease) } else { 0 };
                 send_to_peer(
                     cx.effects,
                     node,
                     PeerMessage::NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except },
                 );
+            } else if cx.has_many_replicas {
+                (given.generation, self.scan_at) = (None, now);
             } else {
                 self.outgoing.remove(&node);
                 self.scan_at = now;
@@ -413,10 +458,9 @@ impl Replica {
     /// Returns true if this replica follows `from` in `member.ballot`, and has fsynced its promise of that ballot.
     fn follows(&self, from: NodeId, member: &HeartbeatGroup) -> bool {
         let Role::Follower(follower) = &self.role else { return false };
-        let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
         let durable = self.state.cursor.ballot == member.ballot && self.state.cursor.durable.is_some();
         let named = self.state.name.incarnation == member.incarnation && member.ballot.node == from;
-        named && self.state.promised == member.ballot && durable && follower.leader == Some(leader)
+        named && self.state.promised == member.ballot && durable && follower.leader == Some(member.leader())
     }
 
     /// Handles a node heartbeat like an empty `Accept`. If the heartbeat confirms that this replica is up to date,
@@ -433,8 +477,7 @@ impl Replica {
         if self.state.tombstoned || !self.follows(from, member) {
             return false;
         }
-        let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
-        self.follow(leader, cx);
+        self.follow(member.leader(), cx);
         if let Some(at) = fresh {
             // The leader judged this replica to be up to date, based on the applied slot that the replica reported
             // earlier. A restart since then could have lowered the applied slot. The data therefore counts as fresh
@@ -462,6 +505,15 @@ impl Leading<'_> {
             self.leader.last_sent_at = self.leader.last_sent_at.max(sent_at);
         }
         leads && peer
+    }
+
+    /// Omits the group's own heartbeat to `node` before the node heartbeat is acknowledged. Both use one connection, so
+    /// it could not arrive sooner. A peer that accepts sets but acknowledges none of them still gets it.
+    fn omit_own_heartbeat(&mut self, node: NodeId, generation: u64, is_acknowledged: bool, cx: &Context<'_>) {
+        let Some(peer) = self.leader.peers.get_mut(&node).filter(|peer| peer.is_same_boot(generation)) else { return };
+        if is_acknowledged || cx.config.read_mode == ReadMode::Quorum && peer.has_replied_recently(cx) {
+            peer.coalesced_until = cx.now.instant.after(suppression_time(cx.config));
+        }
     }
 
     /// Returns true if the member has applied every acknowledged write ([`crate::paxos::freshness`]).
@@ -536,6 +588,7 @@ impl Leader {
             && state.decided == state.cursor.through;
         let answers = match cx.config.read_mode {
             ReadMode::Lease => peer.granted_until > cx.now.instant,
+            ReadMode::Quorum if cx.has_many_replicas => peer.has_replied_recently(cx),
             ReadMode::Quorum => cx.now.instant.since(peer.replied_at) < suppression_time(cx.config),
         };
         settled && answers && peer.holds_all(state.decided)

@@ -485,6 +485,7 @@ impl Node {
             self.outstanding.front().is_some_and(|batch| now.instant.since(batch.since) > self.config.disk_stall);
         Context {
             now,
+            has_many_replicas: self.has_many_replicas(),
             config: &self.config,
             effects,
             rng: &mut self.rng,
@@ -503,7 +504,6 @@ impl Node {
             invitations: &mut self.invitations,
             probing: &mut self.probing,
             heartbeats: &mut self.heartbeats,
-            has_many_replicas: self.index.replicas().max(self.replicas.len()) >= self.config.many_replicas,
             was_asked_to_recover: self.was_asked_to_recover,
         }
     }

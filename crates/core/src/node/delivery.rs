@@ -43,7 +43,7 @@ impl Node {
                     effects,
                 );
             }
-            PeerMessage::HeartbeatSetDropped { generation } => self.on_heartbeat_set_dropped(from, generation),
+            PeerMessage::HeartbeatSetDropped { generation } => self.on_heartbeat_set_dropped(now, from, generation),
             PeerMessage::Replica { envelope } => {
                 if envelope.from.node == from && envelope.from.group == envelope.to.group {
                     self.on_envelope(now, envelope, effects);

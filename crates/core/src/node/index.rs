@@ -35,10 +35,6 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    pub(super) fn replicas(&self) -> usize {
-        self.of.len()
-    }
-
     pub(super) fn set_deadline(&mut self, group: GroupId, at: Option<Instant>) {
         if let Some(known) = self.of.get_mut(&group) {
             exchange(&mut self.deadlines, known.deadline, at, group);
@@ -73,6 +69,11 @@ fn exchange<T: Ord + Copy>(set: &mut BTreeSet<(T, GroupId)>, old: Option<T>, new
 }
 
 impl Node {
+    /// See [`crate::Config::many_replicas`]. The index also counts the replicas that a caller has moved out of the map.
+    pub(crate) fn has_many_replicas(&self) -> bool {
+        self.index.of.len().max(self.replicas.len()) >= self.config.many_replicas
+    }
+
     /// Updates the indexes for one group.
     pub(super) fn reindex(&mut self, group: GroupId) {
         let leadership = self.leadership(group);

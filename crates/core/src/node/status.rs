@@ -8,6 +8,7 @@ use crate::policy::{Busy, GroupLoad};
 use crate::readiness::Membership;
 use crate::replica::{Replica, Role};
 use crate::ring::routing::{FarLinks, RoutingTable};
+use crate::rng::Rng;
 use crate::time::{Instant, Now};
 use crate::types::{Ballot, GroupId, NodeId, ReplicaName, Slot};
 use std::sync::Arc;
@@ -199,7 +200,12 @@ impl Node {
         let leader = replica.as_leader()?;
         let configuration = replica.state.configuration.as_ref()?;
         let voters = leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
-        let best = voters.max_by_key(|peer| (rank(peer.name.node), peer.through, peer.replied_at));
+        let best = voters.max_by_key(|peer| {
+            // Idle groups share their replies, so the latest reply would give them all the same successor.
+            let is_responsive = self.now.instant.since(peer.replied_at) <= self.config.heartbeat * 3;
+            let draw = is_responsive.then(|| Rng::new(group.0 ^ peer.name.node.0).next());
+            (rank(peer.name.node), peer.through, draw, peer.replied_at)
+        });
         best.map(|peer| peer.name.node)
     }
 

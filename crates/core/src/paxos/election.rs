@@ -322,7 +322,7 @@ impl Replica {
     /// Two replicas that cannot reach each other could otherwise take turns deposing each other forever. If leases are
     /// disabled, this check is the only protection against that.
     pub(crate) fn has_active_leader(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
-        let window = cx.config.heartbeat * 3;
+        let window = cx.group_heartbeat() * 3;
         let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
         let active = match &self.role {
             Role::Follower(follower) => {

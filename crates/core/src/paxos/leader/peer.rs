@@ -128,7 +128,7 @@ impl Peer {
     }
 
     /// Returns true if the member has replied within the minimum election timeout.
-    pub(in crate::paxos) fn has_replied_recently(&self, cx: &Context<'_>) -> bool {
+    pub(crate) fn has_replied_recently(&self, cx: &Context<'_>) -> bool {
         cx.now.instant.since(self.replied_at) <= cx.config.election_min
     }
 
