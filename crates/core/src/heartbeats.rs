@@ -100,7 +100,8 @@ pub(crate) struct NodeHeartbeatAck {
 /// A heartbeat set of groups that this node leads and one peer follows.
 #[derive(Debug)]
 struct OutgoingSet {
-    proposal: u64,
+    /// The number of the proposal, until the set ends.
+    proposal: Option<u64>,
     /// The peer's id for the set, once the peer has agreed.
     generation: Option<u64>,
     groups: BTreeSet<HeartbeatGroup>,
@@ -114,6 +115,19 @@ struct OutgoingSet {
 }
 
 impl OutgoingSet {
+    /// Ends the set, but keeps its groups for the next proposal. A duplicated acknowledgement must not revive it,
+    /// because the new generation would confirm the waiting reads of groups that it lacks.
+    fn end(&mut self) {
+        (self.proposal, self.generation, self.reads) = (None, None, ReadRounds::default());
+    }
+
+    /// Returns true if a node with many replicas still waits for the peer to accept this set. Replacing the proposal at
+    /// every scan would keep a slow peer from ever accepting one.
+    fn is_awaited(&self, cx: &Context<'_>) -> bool {
+        let is_recent = cx.now.instant.since(self.heartbeat_at) < cx.config.heartbeat * SCAN_HEARTBEATS * 3;
+        cx.has_many_replicas && self.proposal.is_some() && self.generation.is_none() && is_recent
+    }
+
     fn is_acknowledged(&self) -> bool {
         self.echoed > Instant(0)
     }
@@ -238,7 +252,7 @@ impl Node {
         without: &[GroupId],
     ) {
         let given = self.heartbeats.outgoing.get_mut(&from);
-        let Some(given) = given.filter(|given| given.proposal == proposal && given.generation.is_none()) else {
+        let Some(given) = given.filter(|given| given.proposal == Some(proposal) && given.generation.is_none()) else {
             return;
         };
         let without: BTreeSet<&GroupId> = without.iter().collect();
@@ -341,7 +355,7 @@ impl Node {
         let Heartbeats { outgoing, scan_at, .. } = &mut self.heartbeats;
         let Some(given) = outgoing.get_mut(&from).filter(|given| given.generation == Some(generation)) else { return };
         if has_many_replicas {
-            given.generation = None;
+            given.end();
             // A peer that drops every set gets one proposal per heartbeat interval.
             *scan_at = (*scan_at).min(if given.is_acknowledged() { now.instant } else { given.heartbeat_at });
         } else {
@@ -375,7 +389,7 @@ impl Heartbeats {
             let Some(generation) = given.generation else { continue };
             let (freshness_reply, asked_at) = (given.freshness_reply(cx.config), given.asked_at);
             let mut except = Vec::new();
-            let (size, is_acknowledged) = (given.groups.len(), given.is_acknowledged());
+            let size = given.groups.len();
             given.groups.retain(|member| {
                 let Some(mut leading) = replicas.get_mut(&member.group).and_then(|replica| replica.leading()) else {
                     return false;
@@ -383,13 +397,14 @@ impl Heartbeats {
                 if freshness_reply != 0 && !leading.is_peer_fresh(node, generation, asked_at, cx) {
                     except.push(member.group);
                 }
-                let has_joined = leading.join_node_heartbeat(node, member, sent_at);
-                if has_joined && cx.has_many_replicas {
-                    leading.omit_own_heartbeat(node, generation, is_acknowledged, cx);
-                }
-                has_joined
+                leading.join_node_heartbeat(node, member, sent_at)
             });
             if given.groups.len() == size {
+                for member in given.groups.iter().take_while(|_| cx.has_many_replicas) {
+                    if let Some(mut leading) = replicas.get_mut(&member.group).and_then(|replica| replica.leading()) {
+                        leading.omit_own_heartbeat(node, generation, given.is_acknowledged(), cx);
+                    }
+                }
                 given.heartbeat_at = now.after(cx.group_heartbeat());
                 let lease_nanos = if cx.config.read_mode == ReadMode::Lease { nanos(cx.config.lease) } else { 0 };
                 send_to_peer(
@@ -398,7 +413,8 @@ impl Heartbeats {
                     PeerMessage::NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except },
                 );
             } else if cx.has_many_replicas {
-                (given.generation, self.scan_at) = (None, now);
+                given.end();
+                self.scan_at = now;
             } else {
                 self.outgoing.remove(&node);
                 self.scan_at = now;
@@ -426,16 +442,16 @@ impl Heartbeats {
         }
         self.outgoing.retain(|node, _| wanted.get(node).is_some_and(|groups| groups.len() >= MIN_SET_SIZE));
         for (node, groups) in wanted {
-            let known =
-                self.outgoing.get(&node).is_some_and(|given| given.generation.is_some() && given.groups == groups);
-            if known || groups.len() < MIN_SET_SIZE {
+            let stays =
+                |given: &OutgoingSet| given.generation.is_some() && given.groups == groups || given.is_awaited(cx);
+            if self.outgoing.get(&node).is_some_and(stays) || groups.len() < MIN_SET_SIZE {
                 continue;
             }
             let proposal = self.number(cx.record);
             let list = groups.iter().copied().collect();
             let (now, none) = (cx.now.instant, Instant(0));
             let given = OutgoingSet {
-                proposal,
+                proposal: Some(proposal),
                 generation: None,
                 groups,
                 heartbeat_at: now,

@@ -98,7 +98,7 @@ fn one_leader_change_leaves_the_other_groups_coalesced() {
 fn a_leader_that_only_sends_is_replaced() {
     let (mut cluster, groups) = coalescing(1);
     cluster.network.rules.push(Rule { from: '*', to: 'A', group: None, kind: None, fate: Fate::Lost });
-    cluster.run(3000);
+    cluster.run(4000);
     assert!(groups.iter().all(|group| matches!(cluster.leader_of(*group), Some('B' | 'C'))));
 }
 

@@ -242,7 +242,7 @@ impl World {
             ..plan.coordination.map_or_else(Limits::default, CoordinationPlan::limits)
         };
         if plan.has_short_lane_ttl {
-            (limits.min_lanes, limits.lane_ttl_micros) = (1, 1_000_000);
+            (limits.min_lanes, limits.lane_ttl_micros) = (2, 1_000_000);
         }
         let mut world = Self {
             now: 0,

@@ -202,7 +202,7 @@ impl Node {
         let voters = leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
         let best = voters.max_by_key(|peer| {
             // Idle groups share their replies, so the latest reply would give them all the same successor.
-            let is_responsive = self.now.instant.since(peer.replied_at) <= self.config.heartbeat * 3;
+            let is_responsive = self.now.instant.since(peer.replied_at) <= self.config.heartbeat * 4;
             let draw = is_responsive.then(|| Rng::new(group.0 ^ peer.name.node.0).next());
             (rank(peer.name.node), peer.through, draw, peer.replied_at)
         });

@@ -479,9 +479,11 @@ impl ReplicaState {
     }
 
     /// Returns the time after which a leader without replies from a quorum steps down. It doubles with each ballot that
-    /// decided nothing, because every new leader must first resend the same, possibly large, entries.
+    /// decided nothing, because every new leader must first resend the same, possibly large, entries. A node with many
+    /// replicas starts at twice the time, because one late reply would depose all its idle leaders.
     pub(crate) fn quorum_timeout(&self, cx: &Context<'_>) -> Duration {
-        cx.config.election_max * (2 << self.ballots_without_decision.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS))
+        let doubled = self.ballots_without_decision.saturating_sub(1);
+        cx.config.election_max * (2 << doubled.clamp(cx.has_many_replicas.into(), MAX_BACKOFF_DOUBLINGS))
     }
 
     pub(crate) fn member_votes(&self, node: NodeId) -> bool {

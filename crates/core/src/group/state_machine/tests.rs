@@ -209,7 +209,7 @@ proptest! {
     fn tablet_layout_does_not_affect_state(
         steps in proptest::collection::vec(step(), 1..80),
         offset in -900i64..900,
-        level in prop::sample::select(vec![FeatureLevel::FIRST, FeatureLevel::RETENTION]),
+        level in prop::sample::select(vec![FeatureLevel::FIRST, FeatureLevel::GROWTH]),
     ) {
         let whole = || range(0x80, 0x80);
         let pieces = vec![
