@@ -405,8 +405,11 @@ impl Heartbeats {
                         leading.omit_own_heartbeat(node, generation, given.is_acknowledged(), cx);
                     }
                 }
-                given.heartbeat_at = now.after(cx.group_heartbeat());
-                let lease_nanos = if cx.config.read_mode == ReadMode::Lease { nanos(cx.config.lease) } else { 0 };
+                let (interval, lease_nanos) = match cx.config.read_mode {
+                    ReadMode::Lease => (cx.config.heartbeat, nanos(cx.config.lease)),
+                    ReadMode::Quorum => (cx.group_heartbeat(), 0),
+                };
+                given.heartbeat_at = now.after(interval);
                 send_to_peer(
                     cx.effects,
                     node,

@@ -67,8 +67,8 @@ impl Context<'_> {
         self.write
     }
 
-    /// Returns the interval of a group's heartbeats, coalesced or not. With many replicas the interval doubles, as far
-    /// as three heartbeats still fit into an election timeout and a lease.
+    /// Returns the interval of a group's heartbeats. With many replicas the interval doubles, as far as
+    /// three heartbeats still fit into an election timeout and a lease.
     pub(crate) fn group_heartbeat(&self) -> Duration {
         let Config { heartbeat, election_min, lease, .. } = *self.config;
         if self.has_many_replicas { (election_min.min(lease) / 3).clamp(heartbeat, heartbeat * 2) } else { heartbeat }

@@ -133,7 +133,8 @@ impl Default for TransportConfig {
             min_backoff: Duration::from_millis(20),
             max_backoff: Duration::from_secs(1),
             reconnect_for: Duration::from_secs(5),
-            control_queue: QueueLimits { frames: 4096, bytes: 64 << 20 },
+            // After a failure, each of thousands of groups sends several messages at once.
+            control_queue: QueueLimits { frames: 32_768, bytes: 64 << 20 },
             bulk_queue: QueueLimits { frames: 4096, bytes: 8 << 20 },
             max_connections: 4096,
             max_clients: 3072,
