@@ -41,10 +41,15 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL_AFTER_LOSS: Duration = Duration::from_millis(50);
 
+/// The retransmission delay of a link that fails its path checks. It equals the timeout of a check.
+const FAILED_PATH_DELAY: Duration = Duration::from_secs(2);
+
 /// The state from which a node decides whether it is degraded.
 #[derive(Debug, Default)]
 pub struct Detector {
     links: BTreeMap<NodeId, Link>,
+    /// The peers whose links fail their path checks. The transport's table of links bounds this set.
+    failed_paths: BTreeSet<NodeId>,
     last: Option<(Instant, Measurements)>,
     /// The part of a reply that is the same for all peers.
     report: Report,
@@ -63,6 +68,25 @@ impl Detector {
     #[must_use]
     pub fn distance(&self, node: NodeId) -> Option<Duration> {
         self.links.get(&node)?.distance()
+    }
+
+    /// Returns the peers that this node compares itself with.
+    pub fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.links.keys().copied()
+    }
+
+    /// Sets the peers whose links fail their path checks. Probes are too small to reveal that a link loses large
+    /// packets.
+    pub fn note_failed_paths(&mut self, peers: BTreeSet<NodeId>) {
+        self.failed_paths = peers;
+    }
+
+    /// Returns the peers that this node should treat as degraded, because their own announcement may be stuck behind a
+    /// lost packet. A node without a working link blames no peer.
+    pub fn peers_to_avoid(&self, now: Instant) -> impl Iterator<Item = NodeId> {
+        let has_working_link =
+            self.best_link(now, Stage::Retransmission).is_some_and(|delay| delay < micros(FAILED_PATH_DELAY));
+        self.failed_paths.iter().copied().filter(move |_| has_working_link)
     }
 
     /// Returns the peers that must be sent a [`Probe::Request`] now.
@@ -108,8 +132,13 @@ impl Detector {
     pub fn measure(&mut self, now: Instant, measured: Measurements, connection: impl Fn(NodeId) -> Option<Connection>) {
         for (node, link) in &mut self.links {
             link.measure(connection(*node));
+            link.note_path(self.failed_paths.contains(node));
         }
         let Some((since, before)) = self.last.replace((now, measured)) else { return };
+        // A lost packet also blocks the probes behind it, so silence is no sign of recovery.
+        if !self.failed_paths.is_empty() && self.links.values().all(|link| link.report(now).is_none()) {
+            self.verdict.pause_probation(Stage::Retransmission, now.since(since));
+        }
         let cpu_time = measured.cpu_time.saturating_sub(before.cpu_time);
         let used_millicores = (cpu_time.div_duration_f64(now.since(since)) * 1000.0) as u32;
         for stage in Stage::ALL {
@@ -152,8 +181,12 @@ impl Detector {
             Stage::Fsync => measured.fsyncs.mean_since(before.fsyncs).map(micros),
             Stage::Apply => measured.applies.mean_since(before.applies).map(micros),
             // A slow link has two ends. It counts against this node only if all of the node's links are slow.
-            Stage::Retransmission | Stage::Reply => self.links.values().filter_map(|link| link.delay(now, stage)).min(),
+            Stage::Retransmission | Stage::Reply => self.best_link(now, stage),
         }
+    }
+
+    fn best_link(&self, now: Instant, stage: Stage) -> Option<u32> {
+        self.links.values().filter_map(|link| link.delay(now, stage)).min()
     }
 }
 

@@ -5,6 +5,7 @@
 mod cluster;
 mod codecs;
 mod counting;
+mod degraded_elections;
 mod full_disks;
 mod full_queue;
 mod golden;

@@ -16,6 +16,11 @@ impl Gossip {
         &self.detector
     }
 
+    /// See [`Detector::note_failed_paths`].
+    pub fn note_failed_paths(&mut self, peers: BTreeSet<NodeId>) {
+        self.detector.note_failed_paths(peers);
+    }
+
     /// Compares this node's delays with those of `voters`. Call this whenever [`Detector::is_due`].
     pub fn compare_delays(
         &mut self,

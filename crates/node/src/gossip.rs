@@ -120,6 +120,11 @@ impl GossipState {
         self.gossip.detector().degraded()
     }
 
+    /// Returns the peers that should get no work from this node, because the links to them lose large packets.
+    pub fn peers_to_avoid(&self, now: Instant) -> impl Iterator<Item = NodeId> {
+        self.gossip.detector().peers_to_avoid(now)
+    }
+
     /// Returns the shortest recent round trip of the delay probes to `node`.
     #[must_use]
     pub fn distance(&self, node: NodeId) -> Option<Duration> {

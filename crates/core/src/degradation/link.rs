@@ -1,5 +1,6 @@
 //! Measures the delays between this node and one peer.
 
+use super::FAILED_PATH_DELAY;
 use super::measurements::{Connection, Timings};
 use super::probe::Report;
 use super::stage::{PerStage, Stage, micros};
@@ -18,6 +19,9 @@ const LOSS_WINDOW_PACKETS: f64 = 200.0;
 
 /// At most one in this many packets counts as lost, so that a brief outage does not look like lasting packet loss.
 const MIN_PACKETS_PER_LOSS: u32 = 8;
+
+/// A reply delay of this length explains a failed path check, which needs several round trips.
+const CONGESTED_REPLY_DELAY: Duration = Duration::from_millis(250);
 
 /// The distance is the shortest round trip in the current period of this length and in the previous one.
 const DISTANCE_PERIOD: Duration = Duration::from_secs(150);
@@ -55,6 +59,7 @@ pub(super) struct Link {
     round_trips: Timings,
     connection: Option<Connection>,
     loss_rate: f64,
+    loses_large_packets: bool,
     shortest: Option<Shortest>,
     delays: PerStage,
 }
@@ -87,6 +92,12 @@ impl Link {
         self.delays[Stage::Reply] = micros(round_trip.saturating_sub(shortest.max(current.distance) * 5 / 4));
     }
 
+    /// Records whether the link fails its path checks. Once a failure counts, late probes do not excuse it.
+    pub(super) fn note_path(&mut self, has_failed: bool) {
+        let is_prompt = self.delays[Stage::Reply] < micros(CONGESTED_REPLY_DELAY);
+        self.loses_large_packets = has_failed && (is_prompt || self.loses_large_packets);
+    }
+
     pub(super) fn distance(&self) -> Option<Duration> {
         self.shortest.as_ref().filter(|shortest| shortest.samples >= MIN_DISTANCE_SAMPLES).map(Shortest::get)
     }
@@ -101,12 +112,19 @@ impl Link {
 
     /// Returns the delays that this end has measured.
     pub(super) fn delays(&self) -> PerStage {
-        self.delays
+        let mut delays = self.delays;
+        if self.loses_large_packets {
+            delays[Stage::Retransmission] = micros(FAILED_PATH_DELAY);
+        }
+        delays
     }
 
     /// Returns the longer of the delays that the two ends have measured. Only the sender notices a lost packet, and a
     /// process that is not running sends no probes.
     pub(super) fn delay(&self, now: Instant, stage: Stage) -> Option<u32> {
+        if self.loses_large_packets && stage == Stage::Retransmission {
+            return Some(micros(FAILED_PATH_DELAY));
+        }
         Some(self.report(now)?.link[stage].max(self.delays[stage]))
     }
 }

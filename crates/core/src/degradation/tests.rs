@@ -146,3 +146,66 @@ fn probation_pauses_while_its_cause_cannot_be_measured() {
     };
     assert_eq!([Stage::Fsync, Stage::Reply].map(recovers_at), [Some(130), Some(30)]);
 }
+
+/// Three busy nodes, so that late replies alone degrade none of them.
+#[derive(Default)]
+struct Paths {
+    detectors: [Detector; 3],
+    now: Instant,
+}
+
+impl Paths {
+    /// Returns the number of seconds for which each node was degraded. Probes are lost without a `round_trip`.
+    fn run(&mut self, seconds: u32, round_trip: Option<Duration>, fails: fn(u64, u64) -> bool) -> [u32; 3] {
+        let mut degraded = [0; 3];
+        for _ in 0..seconds {
+            self.now = self.now.after(1000 * MS);
+            for (node, count) in degraded.iter_mut().enumerate() {
+                let (now, own) = (self.now, NodeId(node as u64));
+                self.detectors[node].set_peers(own, (0..3).map(|peer| (NodeId(peer), 0)));
+                for peer in self.detectors[node].due_probes(now) {
+                    let reply = self.detectors[peer.0 as usize].on_probe(now, own, Probe::Request { sent_at: now });
+                    if let Some((reply, round_trip)) = reply.zip(round_trip) {
+                        self.detectors[node].on_probe(now.after(round_trip), peer, reply);
+                    }
+                }
+                let detector = &mut self.detectors[node];
+                detector.note_failed_paths(detector.peers().filter(|peer| fails(own.0, peer.0)).collect());
+                let measured = Measurements { cpu_time: now.since(Instant(0)), ..Measurements::default() };
+                detector.measure(now, measured, |_| Some(Connection::default()));
+                *count += u32::from(detector.degraded().is_some());
+            }
+        }
+        degraded
+    }
+
+    fn avoided(&self) -> [Vec<u64>; 3] {
+        self.detectors.each_ref().map(|detector| detector.peers_to_avoid(self.now).map(|node| node.0).collect())
+    }
+}
+
+#[test]
+fn node_is_degraded_for_as_long_as_all_its_paths_fail() {
+    let (mut paths, fails) = (Paths::default(), |from, to| from == 0 || to == 0);
+    paths.run(10, Some(MS), fails);
+    assert_eq!(paths.avoided(), [vec![], vec![0], vec![0]]);
+    for round_trip in [Some(MS), None, Some(900 * MS)] {
+        assert_eq!(paths.run(100, round_trip, fails), [100, 0, 0], "{round_trip:?}");
+    }
+    paths.run(35, Some(MS), |_, _| false);
+    assert_eq!(paths.run(10, Some(MS), |_, _| false), [0; 3]);
+}
+
+#[test]
+fn failed_paths_degrade_no_node_unless_they_single_it_out() {
+    assert_eq!(Paths::default().run(60, Some(MS), |from, to| from + to == 1), [0; 3], "one link");
+
+    let mut everywhere = Paths::default();
+    everywhere.run(4, Some(MS), |from, _| from == 0);
+    assert_eq!(everywhere.run(60, Some(MS), |_, _| true), [0; 3], "one node notices a common fault first");
+    assert!(everywhere.avoided().iter().all(Vec::is_empty));
+
+    let mut congested = Paths::default();
+    congested.run(5, Some(MS), |_, _| false);
+    assert_eq!(congested.run(60, Some(900 * MS), |from, to| from == 0 || to == 0), [0; 3], "congestion");
+}

@@ -181,6 +181,15 @@ impl Replica {
         if !votes || cx.now.instant < follower.election_at {
             return;
         }
+        // A degraded node lets the healthy voters campaign first. It waits only once per lost leader, because it may be
+        // the only voter that can win.
+        let is_healthy_voter = |node| self.state.member_votes(node) && !cx.degraded.contains(&node);
+        if follower.leader.is_some()
+            && cx.degraded.contains(&self.state.name.node)
+            && self.state.others().into_iter().any(|other| is_healthy_voter(other.node))
+        {
+            return self.step_down_for(cx.config.election_max * 2, cx);
+        }
         // A replica with a hung state machine usually skips its campaign, because it would only give up leadership
         // again. It still campaigns occasionally, in case no other member can.
         if self.state.is_apply_hung(cx)

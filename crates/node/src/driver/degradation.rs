@@ -38,7 +38,9 @@ impl Driver {
             Some(Connection { distance: trip.minimum, sent: trip.packets, lost: trip.lost_packets })
         };
         let before = gossip.degraded();
+        gossip.engine().note_failed_paths(transport.failed_paths());
         gossip.engine().compare_delays(now, measured, self.node.voters(), connection);
+        transport.set_compared_peers(gossip.engine().detector().peers().collect());
         self.node.note_degraded(gossip.engine().degraded_nodes());
         match (before, gossip.degraded()) {
             (None, Some(Degraded { resource, latency, peers_latency })) => {

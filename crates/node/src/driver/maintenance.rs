@@ -119,6 +119,10 @@ impl Driver {
         let round_trips = self.round_trips(|time| time.minimum);
         let Some(gossip) = &self.gossip else { return };
         let mut hints = gossip.node_hints(self.policy_runner.capacity());
+        let avoided = Vec::from_iter(gossip.peers_to_avoid(now));
+        for hint in &mut hints {
+            hint.degraded |= avoided.contains(&hint.node);
+        }
         // A node that an unsafe recovery has fenced (permanently excluded) counts as dead for all groups, even if
         // gossip reports it alive.
         for hint in hints.iter_mut().filter(|hint| self.node.is_fenced(hint.node)) {

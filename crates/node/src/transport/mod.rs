@@ -181,6 +181,8 @@ struct Inner {
     addresses: RefCell<HashMap<NodeId, (String, Instant)>>,
     sources: RefCell<Sources>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
+    /// See [`Transport::set_compared_peers`].
+    compared_peers: RefCell<Vec<NodeId>>,
     random: RefCell<SmallRng>,
     log_limiter: RefCell<LogLimiter>,
 }
@@ -228,6 +230,7 @@ impl Transport {
             addresses: RefCell::default(),
             sources: RefCell::default(),
             links: RefCell::default(),
+            compared_peers: RefCell::default(),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
             log_limiter: RefCell::default(),
         });

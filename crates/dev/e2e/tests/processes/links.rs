@@ -123,6 +123,22 @@ fn doctor_names_links_that_lose_large_packets() {
     wait::until_true("doctor names no link", || !doctor().contains("is broken"));
 }
 
+#[test]
+fn leader_whose_links_lose_large_packets_is_replaced() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    let gateway = cluster.prepare_gateway().http;
+    let proxies = Proxies::start(&mut cluster);
+    let leader = cluster.leader();
+    proxies.lose(cluster.gateway.as_ref().expect("a gateway").pid(), leader, LARGE);
+    for other in (0..3).filter(|other| *other != leader) {
+        proxies.lose(cluster.nodes[other].pid(), leader, LARGE);
+        proxies.lose(cluster.nodes[leader].pid(), other, LARGE);
+    }
+    wait::until_true("the node is degraded", || cluster.nodes[leader].status()["degraded"]["resource"] == "network");
+    wait::until_true("another node leads", || cluster.leader() != leader);
+    put_with_retries(gateway, "key", &[7; 100_000]);
+}
+
 /// Lanes age by revision, so a version floor stands in for eleven minutes.
 #[test]
 fn write_of_an_idle_client_survives_a_silent_failover() {
