@@ -24,6 +24,8 @@ pub(crate) struct Health {
     last_restore_point: Option<RestorePoint>,
     /// The live nodes that the admin server cannot reach directly.
     broken_links: Vec<serde_json::Value>,
+    /// The admin server's seeds, if none of them is a running node.
+    lost_seeds: Vec<String>,
     /// The nodes, sorted by ID.
     nodes: Vec<Node>,
 }
@@ -43,6 +45,8 @@ struct Node {
     min_size: Option<u64>,
     /// True if the node is its only founder and seed, and has no `cluster.id`.
     sole_founder: Option<bool>,
+    /// The node's founders and seeds, if none of them is another running node.
+    lost_seeds: Vec<String>,
     /// The reason why the node has not joined a cluster, cannot reach its peers, or hosts leaderless groups.
     problem: Option<String>,
     /// The reason why the node is not ready.
@@ -90,6 +94,7 @@ impl Health {
                     .iter()
                     .map(|(node, link)| serde_json::json!({ "node": node.to_string(), "text": link.to_string() })),
             ),
+            lost_seeds: client.lost_seeds().to_vec(),
             last_backup,
             last_restore_point: newest_point.filter(|point| point.due_ms.is_some()),
             nodes,
@@ -119,6 +124,7 @@ async fn node_health(
             clock,
             min_size,
             sole_founder: status.sole_founder,
+            lost_seeds: status.lost_seeds,
             problem,
             unready,
             short_timeouts,

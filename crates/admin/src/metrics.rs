@@ -47,6 +47,7 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
     tokio::spawn(async move {
         let poll = async {
             loop {
+                admin.client.check_links();
                 let totals = Totals::of(&admin.poll().await);
                 *last.lock().unwrap_or_else(PoisonError::into_inner) = totals;
                 tokio::time::sleep(POLL_INTERVAL).await;

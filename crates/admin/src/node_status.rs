@@ -26,6 +26,7 @@ pub(crate) struct NodeStatus {
     pub(crate) min_size: Option<u64>,
     pub(crate) target_size: Option<usize>,
     pub(crate) sole_founder: Option<bool>,
+    pub(crate) lost_seeds: Vec<String>,
     pub(crate) node: Place,
     pub(crate) problem: Option<String>,
     pub(crate) unready: Option<String>,

@@ -8,6 +8,10 @@ use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
 
+/// Connecting to a node may take half of `admin.survey_ms`, within these limits.
+const MIN_CONNECT_MS: u64 = 500;
+const MAX_CONNECT_MS: u64 = 3000;
+
 /// The name, version and command-line flags of `scatter-admin`.
 pub const PROGRAM: Program = Program {
     name: "scatter-admin",
@@ -109,6 +113,7 @@ impl AdminProgramSettings {
             cluster_name: self.cluster.name.clone(),
             seeds: self.cluster.seeds.iter().map(ToString::to_string).collect(),
             agent: concat!("scatter-admin/", env!("CARGO_PKG_VERSION")).into(),
+            connect_timeout: Duration::from_millis((self.admin.survey_ms / 2).clamp(MIN_CONNECT_MS, MAX_CONNECT_MS)),
             ..ClientConfig::default()
         }
     }

@@ -10,7 +10,7 @@ use crate::settings::AdminProgramSettings;
 use crate::status_poll::{Statuses, to_cluster_problem};
 use futures::StreamExt as _;
 use scatter_api::{ApiSettings, Scans, Watches};
-use scatter_client::Client;
+use scatter_client::{Client, Survey};
 use scatter_gateway::ClientBackend;
 use scatter_protocol::types::NodeId;
 use scatter_service::http::Budget;
@@ -153,9 +153,14 @@ impl Admin {
     /// for the nodes that gossip reports as dead, although they may only be partitioned from their peers.
     pub(crate) async fn exhaustive_view(&self, limit: Duration) -> ClusterView {
         let began = Instant::now();
-        let mut survey = self.client.survey(limit).await;
+        let mut survey = self.survey(limit).await;
         survey.incomplete |= began.elapsed() >= limit;
         ClusterView::new(&self.cluster, survey)
+    }
+
+    /// Waits for slow nodes, but leaves a quarter of the time for the nodes that only a late reply mentions.
+    async fn survey(&self, limit: Duration) -> Survey {
+        self.client.survey_waiting(limit, limit.min(self.poll_timeout) * 3 / 4).await
     }
 
     /// Returns the cached poll, or polls all nodes if the cache has expired.
@@ -167,7 +172,7 @@ impl Admin {
             return poll.clone();
         }
         let began = Instant::now();
-        let mut survey = self.client.survey(self.poll_timeout).await;
+        let mut survey = self.survey(self.poll_timeout).await;
         let foreign = self.client.foreign_seeds();
         survey.silent_seeds.retain(|seed, _| !foreign.contains_key(seed));
         let view = ClusterView::new(&self.cluster, survey).with_foreign_seeds(&foreign, self.client.cluster_id());

@@ -315,7 +315,21 @@ impl Client {
 
     /// Polls all seeds, known nodes and newly discovered nodes for their descriptions, for at most `limit`.
     pub async fn survey(&self, limit: Duration) -> crate::survey::Survey {
-        crate::survey::survey(&self.shared, limit).await
+        self.survey_waiting(limit, Duration::ZERO).await
+    }
+
+    /// Like [`Self::survey`], which gives a connected node 500 ms to reply, but gives up on none during the first
+    /// `wait` of the poll.
+    pub async fn survey_waiting(&self, limit: Duration, wait: Duration) -> crate::survey::Survey {
+        crate::survey::survey(&self.shared, limit, wait).await
+    }
+
+    /// Returns all seeds if the client is connected to its cluster, but to none of them. It would then not find the
+    /// cluster after a restart. Call this after a [survey](Self::survey), which connects to every seed.
+    #[must_use]
+    pub fn lost_seeds(&self) -> &[String] {
+        let (nodes, seeds) = (&self.shared.nodes, &self.shared.config.seeds);
+        if nodes.has_contact() && !seeds.iter().any(|seed| nodes.is_connected_at(seed)) { seeds } else { &[] }
     }
 
     /// Returns a snapshot of the routing cache.

@@ -221,6 +221,14 @@ impl std::fmt::Display for BrokenLink {
 }
 
 impl Client {
+    /// Schedules a check of the link to each connected node. Small requests never reveal the loss of large packets.
+    pub fn check_links(&self) {
+        let nodes = &self.shared.nodes;
+        for node in nodes.known().into_iter().filter(|node| nodes.open(*node).is_some()) {
+            nodes.links.schedule(node);
+        }
+    }
+
     /// Returns the live nodes that this client cannot reach directly, or only with small packets.
     #[must_use]
     pub fn broken_links(&self) -> BTreeMap<NodeId, BrokenLink> {

@@ -194,6 +194,12 @@ impl Nodes {
         self.connections.load().values().any(|connection| !connection.is_closed() && self.is_confirmed(connection))
     }
 
+    /// Returns true if a connection to `address` is open, or to a node whose preferred address it is.
+    pub(crate) fn is_connected_at(&self, address: &str) -> bool {
+        let is_there = |node| self.open(node).is_some() && self.address(node).as_deref() == Some(address);
+        self.pool.existing(address).is_some() || self.known().into_iter().any(is_there)
+    }
+
     /// Removes the addresses and the closed connection of a node that has left, unless its connection is still open.
     pub(crate) fn forget(&self, node: NodeId) {
         self.drop_closed(node);

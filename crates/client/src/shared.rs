@@ -202,13 +202,21 @@ impl Shared {
     }
 
     pub(crate) async fn describe(&self, connection: &Connection) -> Result<Description, NodeError> {
+        self.describe_within(connection, DESCRIBE_TIMEOUT).await
+    }
+
+    pub(crate) async fn describe_within(
+        &self,
+        connection: &Connection,
+        timeout: Duration,
+    ) -> Result<Description, NodeError> {
         let failed = |text: String| NodeError::Failed(text);
-        let budget_ms = u32::try_from(DESCRIBE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
+        let budget_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let call = connection.call(ClientBody::Describe, budget_ms, NO_FORWARDING).map_err(|error| {
             self.nodes.drop_closed(connection.identity().node);
             failed(error.to_string())
         })?;
-        let reply = within(DESCRIBE_TIMEOUT, async { call.await.map_err(|error| failed(error.to_string())) }).await?;
+        let reply = within(timeout, async { call.await.map_err(|error| failed(error.to_string())) }).await?;
         match reply {
             ReplyBody::Description { description } => {
                 self.nodes.confirm(connection, description.cluster).await?;

@@ -1,7 +1,7 @@
 //! Polls every discoverable node for its description.
 
 use crate::nodes::NodeError;
-use crate::shared::Shared;
+use crate::shared::{DESCRIBE_TIMEOUT, Shared};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_protocol::types::NodeId;
@@ -45,8 +45,8 @@ enum Recipient {
 }
 
 /// Queries the seeds and known nodes, then the nodes that their replies mention, until no new node appears.
-pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
-    let deadline = Instant::now() + limit;
+pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration, wait: Duration) -> Survey {
+    let (deadline, wait_until) = (Instant::now() + limit, Instant::now() + wait);
     let mut survey = Survey::default();
     // Query the seeds and group members before the other known nodes. Many of those other nodes might no longer exist,
     // and each query to such a node has to time out.
@@ -71,7 +71,7 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
                 Recipient::Seed(_) => true,
             };
             if new {
-                queries.push(query(shared, recipient, &busy));
+                queries.push(query(shared, recipient, wait_until, &busy));
             }
         }
         match tokio::time::timeout_at(deadline, queries.next()).await {
@@ -121,13 +121,16 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
 async fn query(
     shared: &Shared,
     recipient: Recipient,
+    wait_until: Instant,
     busy: &AtomicUsize,
 ) -> (Recipient, Result<Description, NodeError>) {
     let ask = || async {
-        match &recipient {
-            Recipient::Node(node) => shared.describe_node(*node).await,
-            Recipient::Seed(address) => shared.describe_address(address).await,
-        }
+        let connection = match &recipient {
+            Recipient::Node(node) => shared.connect_node(*node).await?,
+            Recipient::Seed(address) => shared.connect_address(address).await?,
+        };
+        let timeout = DESCRIBE_TIMEOUT.max(wait_until.saturating_duration_since(Instant::now()));
+        shared.describe_within(&connection, timeout).await
     };
     let mut answer = ask().await;
     while matches!(answer, Err(NodeError::Busy(_))) {

@@ -509,6 +509,32 @@ async fn survey_finds_all_nodes_and_reports_unreachable() {
 }
 
 #[tokio::test]
+async fn waiting_survey_outlasts_an_ordinary_one() {
+    let (cluster, client) = start().await;
+    client.survey(LONG_TIMEOUT).await;
+    cluster.freeze(3, true);
+    let ordinary = async {
+        for _ in 0..2 {
+            assert!(client.survey(LONG_TIMEOUT).await.unreached.contains_key(&NodeId(3)));
+        }
+        cluster.freeze(3, false);
+    };
+    let (survey, ()) = tokio::join!(client.survey_waiting(LONG_TIMEOUT, LONG_TIMEOUT), ordinary);
+    assert_eq!(survey.descriptions.len(), 3, "{:?}", survey.unreached);
+}
+
+#[tokio::test]
+async fn seeds_are_lost_once_only_other_nodes_run() {
+    let cluster = Cluster::start(3).await;
+    let client = Client::connect(config(vec![cluster.address(2), cluster.address(3)])).await.expect("a ring");
+    for (stopped, lost) in [(3, 0), (2, 2), (1, 0)] {
+        cluster.kill(stopped).await;
+        client.survey_waiting(LONG_TIMEOUT, LONG_TIMEOUT).await;
+        assert_eq!(client.lost_seeds().len(), lost, "after node {stopped}");
+    }
+}
+
+#[tokio::test]
 async fn write_to_sealed_range_retries_until_timeout() {
     let (cluster, client) = start().await;
     for _ in 0..6 {

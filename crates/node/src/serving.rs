@@ -321,6 +321,8 @@ pub struct NodeView {
     pub gossip_counters: Counters,
     /// The peers to which the node cannot send, each with the reason.
     pub broken_links: BTreeMap<NodeId, String>,
+    /// The node's founders and seeds, if none of them is another running node.
+    pub lost_seeds: Vec<String>,
     /// The findings about rolled-back and copied disks.
     pub disk_findings: Vec<crate::driver::DiskFinding>,
 }

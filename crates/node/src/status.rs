@@ -124,6 +124,11 @@ pub fn paths() -> Value {
                 "type": ["object", "null"],
                 "description": "The `departures` seen in `node_seconds`; a repair's `wait_seconds` and `copy_seconds`.",
             },
+            "lost_seeds": {
+                "type": "array",
+                "items": { "type": "string" },
+                "description": "The node's founders and seeds, if none of them is another running node.",
+            },
             "broken_links": {
                 "type": "array",
                 "items": { "type": "object" },
@@ -256,6 +261,7 @@ pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>
         "broken_links": Vec::from_iter(view.broken_links.iter().map(|(node, text)| {
             json!({ "node": node.to_string(), "text": text })
         })),
+        "lost_seeds": view.lost_seeds,
         "disk_findings": view.disk_findings,
         "security": serving.guard.problems(),
     });

@@ -20,6 +20,9 @@ use tokio::time::timeout;
 /// The first wire version with [`HelloExtension`], heartbeats for clients and acknowledgements between nodes.
 pub const SINCE: u16 = 9;
 
+/// The start of a node's report about a connected peer that fails both handshakes of a [`check`].
+pub const NEW_CONNECTIONS_FAIL: &str = "an old connection is open, but new ones fail";
+
 /// The padding exceeds a jumbo frame, and fits into TCP's initial window.
 static PADDING: [u8; 9216] = [0; 9216];
 

@@ -92,7 +92,7 @@ async fn health_reports_version_disk_and_clock() {
         "id": id(1), "version": null, "disk": null, "disk_full": null, "clock": null, "min_size": 3, "problem": null,
         "unready": null, "short_timeouts": null, "lifetimes": null, "failed_checks": [], "commit": null,
         "sole_founder": null, "overdue_checks": [], "held_level": null, "feature_level": null,
-        "disk_findings": [], "broken_links": [],
+        "disk_findings": [], "broken_links": [], "lost_seeds": [],
     });
     assert_eq!(nodes[0], silent);
     let node = &nodes[1];

@@ -13,6 +13,7 @@ mod releases;
 mod replicas;
 mod restore_points;
 mod ring_size;
+mod seeds;
 mod timeouts;
 
 use crate::admin_api::{list, query};
@@ -57,6 +58,7 @@ const WARNING_KINDS: &[&str] = &[
     releases::HELD_KIND,
     replicas::OVERDUE_KIND,
     restore_points::KIND,
+    seeds::KIND,
     FRAGILE_KIND,
 ];
 
@@ -167,6 +169,7 @@ async fn examine(
     releases::check_held_level(statuses, notes);
     domains::check(groups, nodes, notes);
     founders::check(nodes, statuses, notes);
+    seeds::check(&health, notes);
     ring_size::check(groups, notes);
     lifetimes::check(groups, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);

@@ -23,6 +23,9 @@ use std::time::Duration;
 /// [`crate::boot::FOUNDER_LISTEN_TIME`].
 const SILENT_SEED_INTERVAL: Duration = Duration::from_millis(400);
 
+/// The time that a starting node has to reach a seed, before it reports its seeds as lost.
+const SEED_GRACE: Duration = Duration::from_secs(5);
+
 /// The addresses with a probe in flight.
 pub(super) type Dials = Rc<RefCell<BTreeSet<String>>>;
 
@@ -181,6 +184,15 @@ impl Driver {
         for address in self.node.seeds().into_iter().filter(|it| !self.seed_nodes.get(it).is_some_and(is_alive)) {
             self.dial(address);
         }
+    }
+
+    /// Returns all founders and seeds if some of the other `nodes` are alive, but none at these addresses.
+    pub(super) fn lost_seeds(&self, nodes: &[NodeInfo]) -> Vec<String> {
+        let living = || nodes.iter().filter(|info| info.node != self.node.id() && info.state != NodeState::Dead);
+        let is_lost = self.gossip.as_ref().is_some_and(|gossip| gossip.uptime(crate::clock::instant()) >= SEED_GRACE)
+            && living().next().is_some()
+            && !living().any(|info| self.seed_nodes.values().any(|seed| *seed == info.node));
+        if is_lost { Vec::from_iter(self.node.seeds()) } else { Vec::new() }
     }
 
     /// Records the result of a probe: the node that answered at `address` and its cluster, if the handshake succeeded.

@@ -88,6 +88,7 @@ impl Driver {
             unready: self.describe_hold().or(unready),
             disk_findings: self.review_lineage(),
             replicas,
+            lost_seeds: self.lost_seeds(&nodes),
             resolved: self.resolved_peers(&nodes),
             nodes,
             departed: self.gossip.as_ref().map(GossipState::departed).unwrap_or_default(),

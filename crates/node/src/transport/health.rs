@@ -93,9 +93,7 @@ impl Health {
             }
             (None, Some((MIN_LOSSY_CHECKS.., error @ PathError::DropsLargePackets))) => Some(error.to_string()),
             // Certificates make every TLS handshake large, so a wrong MTU can also look like this.
-            (None, Some((MIN_FAILED_CHECKS.., error))) => {
-                Some(format!("an old connection is open, but new ones fail: {error}"))
-            }
+            (None, Some((MIN_FAILED_CHECKS.., error))) => Some(format!("{}: {error}", path::NEW_CONNECTIONS_FAIL)),
             _ => self.timeouts[0]
                 .filter(|at| now - *at < TIMEOUT_PERIOD)
                 .map(|_| "connections open, but then get no answers".to_owned()),

@@ -27,19 +27,19 @@ const ALL: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "no_ring",
-        "Nothing can be read or written until a node that knows a group is reachable.",
-        "Start the nodes and fix any problems that they report. List the known nodes:",
+        "No key is available, unless the nodes are only slow to answer the admin server or cut off from it.",
+        "Start the nodes and fix any problems that they report. If they run, raise `admin.survey_ms`. List them:",
         "scatterctl nodes",
     ),
     (
         "gap",
-        "Keys in that range cannot be read or written.",
+        "Keys in that range cannot be read or written, unless only the admin server cannot reach their nodes.",
         "The range may belong to a group whose nodes are all down. Find and start the unreachable nodes:",
         "scatterctl nodes",
     ),
     (
         "no_majority",
-        "The group's keys cannot be read or written.",
+        "The group's keys cannot be read or written, unless only the admin server cannot reach its voters.",
         "Restart the unreachable nodes with their data. If they are permanently lost, preview an unsafe recovery:",
         "scatterctl recover {group} --dry-run",
     ),
@@ -270,6 +270,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "A continuous backup stops if its gateway allows fewer ranges. It can need twice as many during a full backup.",
         "Keep `api.maximum_watched_ranges` (default 10000) of the follower's gateway above that. See the groups:",
         "scatterctl ring",
+    ),
+    (
+        "lost_seeds",
+        "With these seeds, a restarted gateway or admin server, or a node with an empty disk, cannot find the cluster.",
+        "Set `cluster.seeds` to running nodes on these servers, and check it on all gateways. List the peer addresses:",
+        "scatterctl nodes",
     ),
     (
         "sole_founder",

@@ -6,23 +6,33 @@ use crate::connections::Connections;
 use crate::output::cell;
 use crate::response::Problem;
 use crate::server::Server;
+use scatter_wire::path::{NEW_CONNECTIONS_FAIL, PathError};
 use serde_json::Value;
+use std::collections::BTreeMap;
+
+const KIND: &str = "broken_link";
 
 /// Adds the broken links of the admin server and the nodes in `/v1/health`. A node that is missing there is
-/// unreachable, which has a finding of its own.
+/// unreachable, which has a finding of its own. Links to such a node count only if they prove that it runs.
 pub(super) fn check(health: &Value, findings: &mut Findings) {
-    let nodes = list(health, "nodes");
+    let (nodes, lossy) = (list(health, "nodes"), PathError::DropsLargePackets.to_string());
     let reports = nodes.iter().map(|node| (format!("node {}", cell(&node["id"])), node));
+    let (mut links, mut lossy_links) = (Vec::new(), BTreeMap::<String, usize>::new());
     for (from, report) in reports.chain([("the admin server".to_owned(), health)]) {
-        for link in list(report, "broken_links").iter().filter(|link| nodes.iter().any(|it| it["id"] == link["node"])) {
+        for link in list(report, "broken_links") {
             let (to, text) = (cell(&link["node"]), cell(&link["text"]));
-            findings.add(
-                "broken_link",
-                format!("the link from {from} to node {to} is broken: {text}"),
-                None,
-                Some(&to),
-            );
+            let is_lossy = text.starts_with(&lossy);
+            *lossy_links.entry(to.clone()).or_default() += usize::from(is_lossy);
+            if is_lossy || text.starts_with(NEW_CONNECTIONS_FAIL) || nodes.iter().any(|it| it["id"] == link["node"]) {
+                links.push((format!("the link from {from} to node {to} is broken: {text}"), to));
+            }
         }
+    }
+    let shared = lossy_links.into_iter().filter(|(_, count)| *count > 1).map(|(node, count)| {
+        (format!("node {node} loses large packets on its links with {count} servers; check its MTU"), node)
+    });
+    for (text, node) in shared.chain(links) {
+        findings.add(KIND, text, None, Some(&node));
     }
 }
 
@@ -46,6 +56,16 @@ pub(super) async fn check_gateway(connections: &Connections, findings: &mut Find
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn names_the_node_that_lossy_links_share_even_if_it_is_unreachable() {
+        let links = json!([{ "node": "3", "text": PathError::DropsLargePackets.to_string() }]);
+        let nodes = ["1", "2"].map(|id| json!({ "id": id, "broken_links": links }));
+        let mut findings = Findings::default();
+        check(&json!({ "nodes": nodes }), &mut findings);
+        assert_eq!(findings.0[KIND].what[0], "node 3 loses large packets on its links with 2 servers; check its MTU");
+        assert_eq!(findings.0[KIND].nodes, ["3"; 3]);
+    }
 
     #[test]
     fn names_both_ends_and_skips_stopped_nodes() {
