@@ -3,6 +3,7 @@
 //! [`log`] is the consensus log. The thread in [`fsync`] makes its writes durable before the node acknowledges them.
 //! [`rocks`] is the data store, whose unflushed writes are replayed from the log after a crash.
 
+mod bad_pages;
 pub mod descriptors;
 mod directories;
 pub mod file_system;

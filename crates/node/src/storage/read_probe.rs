@@ -1,16 +1,13 @@
 //! Measures the disk's read latency with test reads, so that nodes can compare disks that no request reads from.
 
+use super::bad_pages::{Page, open_direct};
 use crate::thread_pool::ThreadPool;
 use parking_lot::Mutex;
 use std::fs::File;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// A buffer with the size and alignment that direct I/O needs.
-#[repr(align(4096))]
-struct Block([u8; 4096]);
 
 /// Reads one block at a time, bypassing the page cache.
 pub struct ReadProbe {
@@ -25,8 +22,7 @@ impl ReadProbe {
     /// Opens a small file that RocksDB never changes. Returns `None` if the file system has no direct I/O.
     #[must_use]
     pub fn open(data_dir: &Path) -> Option<Self> {
-        let file =
-            File::options().read(true).custom_flags(libc::O_DIRECT).open(data_dir.join("store/IDENTITY")).ok()?;
+        let file = open_direct(&data_dir.join("store/IDENTITY")).ok()?;
         let (thread, took) = (ThreadPool::new("read-probe", 1).ok()?, Arc::new(Mutex::new(Some(Duration::ZERO))));
         Some(Self { file: Arc::new(file), thread, began: Instant::now(), took })
     }
@@ -37,7 +33,7 @@ impl ReadProbe {
         self.began = Instant::now();
         let (file, took) = (self.file.clone(), self.took.clone());
         self.thread.spawn(move || {
-            let (mut block, began) = (Block([0; _]), Instant::now());
+            let (mut block, began) = (Page([0; _]), Instant::now());
             // Only the duration matters. The data store detects failing reads itself.
             let _ = file.read_at(&mut block.0, 0);
             *took.lock() = Some(began.elapsed());

@@ -52,7 +52,7 @@ use background::Background;
 use bytes::Bytes;
 use damage::Damage;
 use disk_waits::DiskWaits;
-use failed_reads::FailedReads;
+use failed_reads::{UNREADABLE, is_unreadable_table};
 use gaps::Gaps;
 use ingest::ingest_table;
 use key_index::{Change, KeyIndex};
@@ -143,7 +143,6 @@ struct Inner {
     memory_options: ReadOptions,
     background: Arc<Background>,
     damage: Damage,
-    failed_reads: FailedReads,
     /// The time and error of the last flush, if it failed. The lock also serialises flushes.
     failed_flush: Mutex<Option<(Instant, StoreError)>>,
     throttle: Mutex<WriteThrottle>,
@@ -201,7 +200,6 @@ impl RocksStore {
             memory_options: memory::options(),
             background,
             damage,
-            failed_reads: FailedReads::default(),
             failed_flush: Mutex::new(None),
             throttle: Mutex::new(WriteThrottle::default()),
             reclaim_queue: ReclaimQueue::default(),
@@ -267,16 +265,16 @@ impl RocksStore {
         self.inner.background.status().fatal_error
     }
 
-    /// Returns true if a disk read has failed with an I/O error within the last `time`.
+    /// Returns true if a read, flush or compaction has failed with an I/O error within the last `time`.
     #[must_use]
     pub fn failed_to_read(&self, time: Duration) -> bool {
-        self.inner.failed_reads.within(time, Instant::now())
+        self.inner.background.failed_reads.within(time, Instant::now())
     }
 
-    /// Returns true if the node must drain: disk reads have been failing for minutes, or damage cannot be confined.
+    /// Returns true if the node must drain: I/O errors have recurred for minutes, or damage cannot be confined.
     #[must_use]
     pub fn is_disk_failing(&self) -> bool {
-        self.inner.failed_reads.are_persistent(Instant::now()) || self.has_unconfined_damage()
+        self.inner.background.failed_reads.are_persistent(Instant::now()) || self.has_unconfined_damage()
     }
 
     /// Returns true if recent cache misses have waited for the disk, so that it pays to read in parallel.
@@ -396,8 +394,11 @@ impl Inner {
     /// Converts and records a read error. Corruption that cannot be confined is fatal for the whole store, except in
     /// [`scrubbing`].
     fn read_error(&self, error: rocksdb::Error) -> StoreError {
-        let error = match store_error(error) {
+        let error = store_error(error);
+        self.background.failed_reads.record(&error, Instant::now());
+        let error = match error {
             StoreError::Corrupt(what) => self.confine(&what),
+            StoreError::Failed(what) if is_unreadable_table(&what) => self.confine(&what),
             error => error,
         };
         if !corruption::is_scrubbing() {
@@ -405,7 +406,6 @@ impl Inner {
         } else if matches!(error, StoreError::Corrupt(_)) {
             self.damage.mark_unconfined();
         }
-        self.failed_reads.record(&error, Instant::now());
         error
     }
 }
@@ -619,7 +619,7 @@ fn store_error(text: impl Into<String>) -> StoreError {
     let is_table_missing = text.contains("for random read") && text.contains(".sst: No such file or directory");
     if text.contains("No space left on device") || text.contains("Disk quota exceeded") {
         StoreError::NoSpace
-    } else if text.starts_with("Corruption") || is_table_missing {
+    } else if text.starts_with("Corruption") && !text.contains(UNREADABLE) || is_table_missing {
         StoreError::Corrupt(text)
     } else {
         StoreError::Failed(text)

@@ -3,6 +3,7 @@
 
 use super::format::{MARK_BYTES, Mark};
 use super::{LogError, LogSettings};
+use crate::storage::bad_pages::{BadPages, is_io_error};
 use crate::storage::descriptors::DescriptorReserve;
 use crate::storage::directories;
 use crate::storage::file_system::{self, SpecialFileSystem};
@@ -58,6 +59,25 @@ impl SegmentFile {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, offset).map_err(|error| unreadable(&self.path, &error))?;
         Ok(bytes)
+    }
+
+    /// Reads the first `length` bytes for recovery. Bad pages read as zeros, so their records have wrong checksums.
+    pub(super) fn read_start(&self, length: usize) -> Result<(Vec<u8>, BadPages), LogError> {
+        let mut bytes = vec![0; length];
+        let bad = match self.file.read_exact_at(&mut bytes, 0) {
+            Err(error) if is_io_error(&error) => BadPages::read(&self.path, &mut bytes).map_err(|_| error),
+            result => result.map(|()| BadPages::default()),
+        };
+        let bad = bad.map_err(|error| unreadable(&self.path, &error))?;
+        if bad.count() > 0 {
+            tracing::error!(file = %self.path.display(), ?bad, "a part of the log is unreadable; test the disk");
+        }
+        Ok((bytes, bad))
+    }
+
+    /// Erases bad pages that hold no needed record, because a later write to them could fail.
+    pub(super) fn erase(&self, bad: &BadPages) -> Result<(), LogError> {
+        bad.erase(&self.path).map_err(|error| LogError::from_io("repair", &self.path, &error))
     }
 }
 
@@ -266,6 +286,10 @@ impl MarkFile {
             {
                 newest = Some(mark);
             }
+        }
+        if newest.is_some() && matches!(why, LogError::Transient(_)) {
+            // An update of the unreadable copy would fail.
+            BadPages::find(&path).and_then(|bad| bad.erase(&path)).map_err(|error| unreadable(&path, &error))?;
         }
         newest.map(|mark| Some(Self { file, path, mark })).ok_or(why)
     }

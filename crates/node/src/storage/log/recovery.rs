@@ -3,13 +3,14 @@
 
 use super::directory::{Directory, MarkFile, SegmentFile};
 use super::format::{
-    ALIGNMENT, FRAME_HEADER_BYTES, FoundRecord, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, frame_body,
-    looks_like_record, record_at,
+    ALIGNMENT, FRAME_HEADER_BYTES, FoundRecord, RECORD_HEADER_BYTES, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
+    frame_body, looks_like_record, record_at,
 };
 use super::pool::Pool;
 use super::segments::{ActiveSegment, SegmentLog};
 use super::state::{Checkpoint, Extent, FrameLocation, Replica, Segment, State, decode_checkpoint};
 use super::{Log, LogError, LogSettings};
+use crate::storage::bad_pages::BadPages;
 use bytes::Bytes;
 use rand::RngCore;
 use scatter_core::codec::Decode;
@@ -29,6 +30,7 @@ struct Head {
     header: SegmentHeader,
     file: SegmentFile,
     bytes: Bytes,
+    bad: BadPages,
     checkpoint: Checkpoint,
 }
 
@@ -75,7 +77,7 @@ fn sort_files(
 ) -> Result<(BTreeMap<u32, Candidate>, Vec<SegmentFile>), LogError> {
     let (mut candidates, mut free) = (BTreeMap::new(), Vec::new());
     for file in files {
-        match read_header(&file)? {
+        match read_header(&file)?.0 {
             Some(header) if mark.is_some_and(|mark| mark.mark.log != header.log) => {
                 return Err(LogError::Corrupt(format!("{} belongs to another log", file.path.display())));
             }
@@ -103,7 +105,8 @@ fn find_head(
     let mut begun_later = None;
     while let Some((_, Candidate { header, file })) = candidates.pop_last() {
         let capacity = usize::try_from(file.capacity.min(u64::from(u32::MAX))).unwrap_or(usize::MAX);
-        let bytes = Bytes::from(file.read_at(0, capacity)?);
+        let (bytes, bad) = file.read_start(capacity)?;
+        let bytes = Bytes::from(bytes);
         let first = record_at(&bytes, SEGMENT_HEADER_BYTES, header.tag()).filter(|record| {
             record.kind == RecordKind::Checkpoint
                 && record.header.sequence == header.first_sequence
@@ -112,7 +115,7 @@ fn find_head(
         if let Some(record) = first {
             let unknown = || LogError::UnknownRecord(format!("a checkpoint in {}", file.path.display()));
             let checkpoint = decode_checkpoint(record.body).ok_or_else(unknown)?;
-            return Ok((Some(Head { header, file, bytes, checkpoint }), begun_later));
+            return Ok((Some(Head { header, file, bytes, bad, checkpoint }), begun_later));
         }
         begun_later = Some(header.first_sequence);
         free.push(file);
@@ -174,11 +177,18 @@ fn reopen(
     let mut unproven = None;
     let end = replay(&head.bytes, &head.header, head.bytes.len(), |record| {
         if record.header.sequence > proven && unproven.is_none() {
-            unproven = Some(record.body_offset - 1 - super::format::RECORD_HEADER_BYTES);
+            unproven = Some(record.body_offset - 1 - RECORD_HEADER_BYTES);
         }
         apply_record(&mut state, &head.bytes, head.header.id, record, State::apply)
     })?;
     check_end(&head.bytes, &head.header, &end, proven)?;
+    // The mark lags, so an unreadable record at the end may have been acknowledged. It must not pass as a torn write.
+    let may_continue = looks_like_record(&head.bytes, end.offset, head.header.tag())
+        || (end.offset..end.offset + RECORD_HEADER_BYTES).any(|offset| head.bad.contains(offset));
+    if head.bad.count() > 0 && may_continue {
+        return Err(LogError::Corrupt(format!("{}: record {} is unreadable", file.path.display(), end.sequence + 1)));
+    }
+    file.erase(&head.bad)?;
     if let Some(from) = unproven {
         // Rewrite and fsync the records that are not known to be durable. An fsync alone is not enough: if an earlier
         // fsync failed, the kernel might treat unwritten pages as clean. These records can mark older segments as free,
@@ -206,7 +216,9 @@ fn reopen(
 /// If the header stayed, a later partial write to this file could make its torn checkpoint valid. The next recovery
 /// would then start from that outdated checkpoint, and lose the records appended to `head` in the meantime.
 fn erase_header_if_torn(file: &SegmentFile, head: u32) -> Result<(), LogError> {
-    if read_header(file)?.is_none_or(|header| header.id <= head) {
+    let (header, bad) = read_header(file)?;
+    file.erase(&bad)?;
+    if header.is_none_or(|header| header.id <= head) {
         return Ok(());
     }
     match file.write_at(&[0; SEGMENT_HEADER_BYTES], 0) {
@@ -217,9 +229,10 @@ fn erase_header_if_torn(file: &SegmentFile, head: u32) -> Result<(), LogError> {
     }
 }
 
-fn read_header(file: &SegmentFile) -> Result<Option<SegmentHeader>, LogError> {
+fn read_header(file: &SegmentFile) -> Result<(Option<SegmentHeader>, BadPages), LogError> {
     let length = SEGMENT_HEADER_BYTES.min(usize::try_from(file.capacity).unwrap_or(usize::MAX));
-    SegmentHeader::decode(&file.read_at(0, length)?)
+    let (bytes, bad) = file.read_start(length)?;
+    Ok((SegmentHeader::decode(&bytes)?, bad))
 }
 
 /// Appends an opening record and fsyncs the recovered log. The opening record changes the checksum chain, so that
@@ -245,7 +258,8 @@ fn replay_closed(state: &mut State, extent: Extent, header: SegmentHeader, file:
     if u64::from(extent.end) > file.capacity || header.first_sequence != extent.first_sequence {
         return Err(corrupt("the segment does not match the checkpoint"));
     }
-    let bytes = Bytes::from(file.read_at(0, extent.end as usize)?);
+    let (bytes, bad) = file.read_start(extent.end as usize)?;
+    let bytes = Bytes::from(bytes);
     let file = Arc::new(file);
     state.segments.insert(extent.id, Segment { file: file.clone(), extent, live_bytes: 0 });
     let end = replay(&bytes, &header, bytes.len(), |record| {
@@ -254,7 +268,7 @@ fn replay_closed(state: &mut State, extent: Extent, header: SegmentHeader, file:
     if end.sequence != extent.last_sequence || end.chain != extent.chain {
         return Err(LogError::Corrupt(format!("{}: record {} is invalid", file.path.display(), end.sequence + 1)));
     }
-    Ok(())
+    file.erase(&bad)
 }
 
 /// Calls `visit` for each record of a segment. Stops at the first record that is invalid, is out of sequence, or does

@@ -19,6 +19,7 @@
 //!
 //! The listener also clears a compaction's error about a damaged SST file. The retry succeeds once the damage has been
 //! [confined](super::damage). If the damage covers metadata without a copy, the retries fail, and the node drains.
+//! An unreadable SST file is treated in the same way.
 //!
 //! # The manifest
 //!
@@ -32,6 +33,7 @@
 //! A manifest write that fails for lack of space or descriptors is not fatal. The first records of that write may still
 //! be complete, so the hard link is kept until a later manifest write succeeds.
 
+use super::failed_reads::{FailedReads, is_unreadable_table};
 use super::{corruption, damage, store_error};
 use librocksdb_sys as ffi;
 use parking_lot::{Condvar, Mutex};
@@ -42,7 +44,7 @@ use std::path::{Path, PathBuf};
 use std::ptr::null_mut;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Values of RocksDB's `BackgroundErrorReason`.
 const FLUSH: u32 = 0;
@@ -94,6 +96,7 @@ pub(super) struct Background {
     changed: Condvar,
     /// A lock-free copy of [`BackgroundStatus::is_flush_due`] for the write path.
     is_flush_due: AtomicBool,
+    pub(super) failed_reads: FailedReads,
     /// The database, once it is open.
     db: AtomicPtr<ffi::rocksdb_t>,
 }
@@ -214,11 +217,15 @@ impl Background {
             self.update(|status| status.damage = Some(text));
             return true;
         }
+        if is_unreadable_table(&text) {
+            self.update(|status| status.damage = Some(text.clone()));
+        }
         let handling = ErrorHandling::of(reason, &text);
         if handling == ErrorHandling::Fatal {
             self.disable_file_deletions();
         }
         let error = store_error(text);
+        self.failed_reads.record(&error, Instant::now());
         // A flush reads no SST file that the store has, so its errors say nothing about the stored data.
         if ![FLUSH, FLUSH_WITHOUT_LOG].contains(&reason) {
             self.record_if_corrupt(&error);
@@ -389,6 +396,21 @@ mod tests {
         assert_eq!(flush("Corruption: block checksum mismatch"), ErrorHandling::Fatal);
         assert_eq!(flush("IO error: No such file or directory: While open a file: 12.sst"), ErrorHandling::Fatal);
     }
+
+    #[test]
+    fn io_errors_count_against_the_disk_and_only_failed_reads_are_damage() {
+        for (text, is_io_error, is_damage) in [
+            ("While pread offset 0 len 9: /data/000012.sst: Input/output error", true, true),
+            ("While appending to file: /data/000012.sst: Input/output error", true, false),
+            ("While open a file for random read: /data/000012.sst: Too many open files", false, false),
+        ] {
+            let background = Background::default();
+            assert!(background.failed(COMPACTION, format!("IO error: {text}")));
+            assert_eq!(background.failed_reads.within(Duration::MAX, Instant::now()), is_io_error, "{text}");
+            assert_eq!(background.status().damage.is_some(), is_damage, "{text}");
+        }
+    }
+
     #[test]
     fn uncertain_manifest_write_is_fatal() {
         for reason in [MANIFEST, MANIFEST_WITHOUT_LOG] {

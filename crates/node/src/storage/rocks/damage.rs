@@ -10,10 +10,16 @@
 //! spans when it has finished. A read that has seen the empty block therefore also sees the span.
 //!
 //! A block with metadata is instead restored from its [copy](super::metadata_copies).
+//!
+//! After an I/O error, the file's [bad pages](crate::storage::bad_pages) are first erased. Their blocks then have wrong
+//! checksums.
 
+use super::failed_reads::is_unreadable_table;
 use super::metadata_copies::{self, checked, with_checksum};
+use super::row_cache::WriteSet;
 use super::table_file::{TableFile, key_span};
 use super::{Inner, RocksStore, format, store_error};
+use crate::storage::bad_pages::{BadPages, is_io_error};
 use crate::storage::directories;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -27,11 +33,14 @@ use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 /// The subdirectory with one file per damaged block. A file has the span, the block's bytes and a checksum.
 const DIRECTORY: &str = "damaged-blocks";
 /// A store with more lost spans than this counts as corrupt as a whole.
 const MAX_LOST_SPANS: usize = 1024;
+/// The pause after a failed attempt to erase bad pages. An attempt is slow, and readers wait for it.
+const ERASE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The lost spans of a store.
 pub(super) struct Damage {
@@ -40,6 +49,8 @@ pub(super) struct Damage {
     spans: ArcSwap<BTreeMap<String, StoreSpan>>,
     /// Held while `spans` or an SST file is changed.
     changing: Mutex<()>,
+    /// The time of the last failed attempt to erase bad pages.
+    erase_failed_at: Mutex<Option<Instant>>,
     /// True if a damaged block has to stay in its file.
     is_unconfined: AtomicBool,
 }
@@ -59,7 +70,13 @@ impl Damage {
             spans.insert(file.file_name().to_string_lossy().into_owned(), span);
         }
         let (spans, is_unconfined) = (ArcSwap::from_pointee(spans), AtomicBool::new(false));
-        Ok(Self { store: store.to_owned(), spans, changing: Mutex::new(()), is_unconfined })
+        Ok(Self {
+            store: store.to_owned(),
+            spans,
+            changing: Mutex::new(()),
+            erase_failed_at: Mutex::new(None),
+            is_unconfined,
+        })
     }
 
     pub(super) fn is_unconfined(&self) -> bool {
@@ -79,20 +96,50 @@ impl Damage {
         check_lost(self.spans.load().values(), first, end, includes_end)
     }
 
-    /// Confines the damage that RocksDB has reported as `what`. Returns the number of blocks that were damaged, or
+    /// Confines the damage that RocksDB has reported as `what`. Returns the number of damaged blocks and pages, or
     /// [`StoreError::Corrupt`] if the store as a whole is affected.
     pub(super) fn confine(&self, what: &str, tables: &[LiveFile]) -> Result<usize, StoreError> {
         let name = table_name(what).ok_or_else(|| StoreError::Corrupt(what.to_owned()))?;
         // A compaction can have replaced the file.
         let Some(table) = tables.iter().find(|table| table.name.trim_start_matches('/') == name) else { return Ok(0) };
-        self.clear_blocks(name, table).map_err(|error| match error.kind() {
+        self.repair(name, table, is_unreadable_table(what)).map_err(|error| match error.kind() {
             ErrorKind::InvalidData | ErrorKind::NotFound => StoreError::Corrupt(format!("{what}; {error}")),
             _ => StoreError::Failed(format!("cannot confine the damage in {name}: {error}")),
         })
     }
 
-    fn clear_blocks(&self, name: &str, table: &LiveFile) -> std::io::Result<usize> {
+    fn repair(&self, name: &str, table: &LiveFile, is_unreadable: bool) -> std::io::Result<usize> {
         let _guard = self.changing.lock();
+        if !is_unreadable {
+            match self.clear_blocks(name, table) {
+                // The file has both kinds of damage.
+                Err(error) if is_io_error(&error) => {}
+                cleared => return cleared,
+            }
+        }
+        let mut failed_at = self.erase_failed_at.lock();
+        if failed_at.is_some_and(|at| at.elapsed() < ERASE_RETRY_DELAY) {
+            return Err(Error::from_raw_os_error(libc::EIO));
+        }
+        let erased = self.erase_bad_pages(name, table).inspect_err(|_| *failed_at = Some(Instant::now()))?;
+        Ok(erased + self.clear_blocks(name, table)?)
+    }
+
+    /// Returns the number of erased pages. Leaves the file as it is if its metadata could not be restored afterwards.
+    fn erase_bad_pages(&self, name: &str, table: &LiveFile) -> std::io::Result<usize> {
+        let path = self.store.join(name);
+        let bad = BadPages::find(&path)?;
+        if bad.count() > 0 {
+            let copied = metadata_copies::ensure(&self.store, name, table);
+            if copied.as_ref().is_err_and(is_io_error) {
+                self.mark_unconfined();
+            }
+            copied.and_then(|()| bad.erase(&path))?;
+        }
+        Ok(bad.count())
+    }
+
+    fn clear_blocks(&self, name: &str, table: &LiveFile) -> std::io::Result<usize> {
         metadata_copies::restore(&self.store, name)?;
         let file = TableFile::open(&self.store.join(name), table.size as u64)?;
         let damaged = file.damaged_blocks(&key_span(table))?;
@@ -133,12 +180,16 @@ pub(super) fn table_name(text: &str) -> Option<&str> {
 }
 
 impl Inner {
-    /// Confines the damage behind a corruption error. Returns the error with which the operation fails.
+    /// Confines the damage behind a corruption or I/O error. Returns the error with which the operation fails.
     pub(super) fn confine(&self, what: &str) -> StoreError {
         let attempt = || self.damage.confine(what, &self.db.live_files().map_err(store_error)?);
         // Once another thread has repaired the file, a compaction can delete it during the attempt. It then looks lost.
         let confined = attempt().or_else(|_| attempt());
         if !self.damage.spans.load().is_empty() {
+            // A group's only member skips the writes of lost keys, so their cached values could become stale.
+            let mut clearing = self.rows.begin(WriteSet { keys: Vec::new(), ranges: true });
+            clearing.sequence = self.db.latest_sequence_number();
+            drop(clearing);
             self.background.announce_damage();
         }
         confined.err().unwrap_or_else(|| StoreError::Failed(what.to_owned()))
@@ -146,6 +197,12 @@ impl Inner {
 }
 
 impl RocksStore {
+    /// Returns true if the store has a lost span.
+    #[must_use]
+    pub fn has_lost_spans(&self) -> bool {
+        !self.inner.damage.spans.load().is_empty()
+    }
+
     /// Copies the metadata of new SST files, and deletes the copies of obsolete files. The next call retries failures.
     pub fn copy_metadata(&self) {
         let damage = &self.inner.damage;

@@ -1,7 +1,7 @@
-//! Distinguishes transient read errors from a failing disk.
+//! Distinguishes transient I/O errors from a failing disk. The errors of flushes and compactions count too.
 //!
-//! A transient error can be retried, but a bad sector fails permanently. A node that kept using such a disk would
-//! stall, or fail reads that other nodes could serve.
+//! A transient error can be retried, and a single bad sector is [confined](super::damage). A node whose disk keeps
+//! failing would stall, or fail reads that other nodes could serve.
 
 use parking_lot::Mutex;
 use scatter_core::store::StoreError;
@@ -12,15 +12,20 @@ const FAILING_AFTER: Duration = Duration::from_secs(120);
 /// Recorded read errors are forgotten once no read has failed for this long.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 /// The text of `EIO` in RocksDB's error messages.
-const UNREADABLE: &str = "Input/output error";
+pub(super) const UNREADABLE: &str = "Input/output error";
 
 /// Returns true for an I/O error, such as that of a bad sector.
 pub(crate) fn is_unreadable(error: &StoreError) -> bool {
     matches!(error, StoreError::Failed(text) if text.contains(UNREADABLE))
 }
 
+/// Returns true if RocksDB's message reports an I/O error while reading an SST file.
+pub(super) fn is_unreadable_table(text: &str) -> bool {
+    text.contains(UNREADABLE) && text.contains("While pread") && super::damage::table_name(text).is_some()
+}
+
 /// The times of the first and the last read error in the current series.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct FailedReads(Mutex<Option<(Instant, Instant)>>);
 
 impl FailedReads {

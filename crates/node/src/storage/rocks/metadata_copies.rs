@@ -5,6 +5,7 @@
 //! torn, and they are made again.
 
 use super::table_file::{TableFile, key_span};
+use crate::storage::directories;
 use bytes::Bytes;
 use rocksdb::LiveFile;
 use scatter_core::codec::{Decode, Encode};
@@ -35,6 +36,17 @@ pub(super) fn create(store: &Path, name: &str, table: &LiveFile) -> Result<()> {
     let record = TableFile::open(&store.join(name), table.size as u64)?.metadata(&key_span(table))?.to_bytes();
     std::fs::create_dir_all(store.join(DIRECTORY))?;
     std::fs::write(copy_path(store, name), with_checksum(&record)).inspect_err(|_| remove(store, name))
+}
+
+/// Like [`create`], but replaces a damaged copy, and makes the copy durable.
+pub(super) fn ensure(store: &Path, name: &str, table: &LiveFile) -> Result<()> {
+    let path = copy_path(store, name);
+    if path.try_exists()? && checked(&std::fs::read(&path)?).is_none() {
+        remove(store, name);
+    }
+    create(store, name, table)?;
+    File::open(path)?.sync_all()?;
+    directories::fsync(&store.join(DIRECTORY))
 }
 
 pub(super) fn remove(store: &Path, name: &str) {

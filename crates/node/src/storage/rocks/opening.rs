@@ -1,8 +1,10 @@
 //! Opens RocksDB: its tuning options, and the integrity checks at startup.
 
 use super::damage::Damage;
+use super::failed_reads::{UNREADABLE, is_unreadable_table};
 use super::sizing::Shape;
 use super::{INGEST_DIRECTORY, INGEST_FILE, RocksSettings, corruption, format, metadata_copies, store_error};
+use crate::storage::bad_pages::BadPages;
 use crate::storage::directories;
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
@@ -42,9 +44,25 @@ pub(super) fn open(options: &Options, path: &Path) -> Result<(DB, Damage), Store
                     return Err(StoreError::Corrupt(what));
                 }
             }
+            Err(StoreError::Failed(what)) if is_unreadable_table(&what) => {
+                match damage.confine(&what, &list_tables(path, false).unwrap_or_default()) {
+                    Ok(0) => return Err(StoreError::Failed(what)),
+                    Ok(_) => {}
+                    Err(error) => return Err(if damage.is_unconfined() { StoreError::Corrupt(what) } else { error }),
+                }
+            }
+            Err(StoreError::Failed(what)) if what.contains(UNREADABLE) && has_bad_manifest(path) => {
+                return Err(StoreError::Corrupt(what));
+            }
             opened => return Ok((opened?, damage)),
         }
     }
+}
+
+/// Returns true if the manifest, or the file that names it, stays unreadable on a working device.
+fn has_bad_manifest(path: &Path) -> bool {
+    let name = std::fs::read_to_string(path.join("CURRENT")).unwrap_or_else(|_| "CURRENT".to_owned());
+    BadPages::find(&path.join(name.trim())).is_ok_and(|bad| bad.count() > 0)
 }
 
 fn open_checked(options: &Options, path: &Path) -> Result<DB, StoreError> {

@@ -4,9 +4,10 @@
 //! write(batch with a drop) -> a range tombstone hides the keys; the range is queued here
 //! reclaim()                -> flush, so that a crash cannot restore a partly deleted range
 //!                             delete the files inside the range in slices, with a pause after each
+//! compact_leftovers()      -> compact the ranges, if their remaining keys take much of the free space
 //! ```
 //!
-//! Keys in level 0, or in files that straddle the range's ends, are left to compactions. The queue is not persisted:
+//! Keys in level 0, or in files that straddle the range's ends, are *leftovers*. The queue is not persisted:
 //! after a restart, [`scatter_core::group::unused_spans`] finds the ranges again. A dropped range is never written
 //! again, which makes it safe to delete its files at any later time.
 //!
@@ -36,15 +37,17 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of deletion steps per second. Fewer, larger steps would cause latency spikes. More steps would be
 /// wasteful, because each one writes the manifest.
 const SLICES_PER_SECOND: u64 = 4;
+/// Leftovers wait for ordinary compactions until they exceed the free disk space divided by this value.
+const LEFTOVER_DIVISOR: u64 = 64;
 
 /// A range that was dropped.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct DroppedRange {
     span: StoreSpan,
     /// RocksDB's sequence number when the range was dropped. A view (RocksDB snapshot) with a lower number can still
     /// read the range.
     sequence: u64,
-    /// The number of `reclaim` calls that found files to delete in the range.
+    /// The number of `reclaim` calls that found files to delete in the range, or of compactions of its leftovers.
     passes: u32,
 }
 
@@ -52,6 +55,8 @@ struct DroppedRange {
 #[derive(Default)]
 pub(super) struct ReclaimQueue {
     ranges: Mutex<Vec<DroppedRange>>,
+    /// The ranges that share files with live data, with their sizes when last measured. The largest is the last.
+    leftovers: Mutex<Vec<(u64, DroppedRange)>>,
     bytes: AtomicU64,
     reclaimed_bytes: AtomicU64,
 }
@@ -95,7 +100,9 @@ pub fn start(store: RocksStore, bytes_per_second: u64) -> std::io::Result<JoinHa
         let mut pause = |bytes| std::thread::sleep(time_for(bytes, bytes_per_second));
         loop {
             std::thread::sleep(POLL_INTERVAL);
-            if let Err(error) = store.reclaim(slice_bytes, &mut pause) {
+            let deleted = store.reclaim(slice_bytes, &mut pause);
+            let max_bytes = store.free_bytes().unwrap_or(u64::MAX) / LEFTOVER_DIVISOR;
+            if let Err(error) = deleted.and_then(|()| store.compact_leftovers(max_bytes, &mut pause)) {
                 tracing::warn!(%error, "cannot reclaim the space of dropped data; retrying");
             }
         }
@@ -130,10 +137,53 @@ impl RocksStore {
         let (read, ready): (Vec<_>, Vec<_>) = all.into_iter().partition(is_read);
         self.inner.reclaim_queue.add(read);
         let mut ready = merged(ready);
+        let passed = Vec::from_iter(ready.iter().map(|range| DroppedRange { passes: 0, ..range.clone() }));
         let result = self.delete_files(&mut ready, slice_bytes, pause);
+        if !passed.is_empty() {
+            self.measure_leftovers(&mut self.inner.reclaim_queue.leftovers.lock(), passed);
+        }
         self.inner.reclaim_queue.bytes.store(0, Ordering::Relaxed);
         self.inner.reclaim_queue.add(ready);
         result
+    }
+
+    /// Compacts the largest leftovers if all of them together exceed `max_bytes`. A node with a full disk takes no
+    /// writes, so no ordinary compaction would free that space. Calls `pause` with the size of each leftover.
+    pub fn compact_leftovers(&self, max_bytes: u64, pause: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
+        let total = |leftovers: &[(u64, DroppedRange)]| leftovers.iter().map(|(bytes, _)| bytes).sum::<u64>();
+        let mut leftovers = self.inner.reclaim_queue.leftovers.lock();
+        if total(&leftovers) > max_bytes {
+            self.measure_leftovers(&mut leftovers, Vec::new());
+        }
+        let mut left = total(&leftovers);
+        if left <= max_bytes {
+            return Ok(());
+        }
+        // A compaction rewrites a file of the last level only if a higher level overlaps it.
+        self.rewrite_tombstones(&Vec::from_iter(leftovers.iter().map(|(_, range)| range.clone())))?;
+        self.flush()?;
+        for (bytes, range) in leftovers.iter_mut().rev() {
+            if left <= max_bytes / 2 {
+                break;
+            }
+            // RocksDB reports no failure here. The next call measures the result.
+            self.inner.db.compact_range(Some(&range.span.0), Some(&range.span.1));
+            range.passes += 1;
+            left -= *bytes;
+            pause(*bytes);
+        }
+        Ok(())
+    }
+
+    /// Adds ranges to `leftovers` and measures them all. Keeps the [`MAX_WAITING`] largest.
+    fn measure_leftovers(&self, leftovers: &mut Vec<(u64, DroppedRange)>, mut ranges: Vec<DroppedRange>) {
+        ranges.extend(leftovers.drain(..).map(|(_, range)| range).filter(|range| range.passes < MAX_PASSES));
+        for range in merged(ranges) {
+            let sizes = self.inner.db.get_approximate_sizes(&[rocksdb::Range::new(&range.span.0, &range.span.1)]);
+            leftovers.extend(sizes.first().filter(|bytes| **bytes > 0).map(|bytes| (*bytes, range)));
+        }
+        leftovers.sort_by_key(|(bytes, _)| *bytes);
+        leftovers.drain(..leftovers.len().saturating_sub(MAX_WAITING));
     }
 
     /// Deletes the files inside the `ready` ranges. The ranges that need another pass remain in `ready`.

@@ -243,6 +243,29 @@ fn dropped_range_is_hidden_at_once_and_reclaimed_after_last_view() {
 }
 
 #[test]
+fn dropped_keys_in_shared_files_are_compacted_only_if_space_is_short() {
+    for is_in_last_level in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(directory.path(), &RocksSettings::default()).unwrap();
+        disable_compactions(&store);
+        fill(&store, "t1/", 1000);
+        put(&store, &[("t0", "kept"), ("t2", "kept")]);
+        store.flush().unwrap();
+        if is_in_last_level {
+            compact_all(&store);
+        }
+        drop_all(&store, "t1/", "t10");
+        store.reclaim(1 << 20, &mut |_| panic!("the only file has live keys")).unwrap();
+        store.compact_leftovers(2 << 20, &mut |_| panic!("the disk has enough space")).unwrap();
+        assert!(store.statistics().file_bytes > 1_000_000);
+        store.compact_leftovers(100_000, &mut |_| {}).unwrap();
+        assert!(store.statistics().file_bytes < 100_000, "{:?}", store.statistics());
+        assert_eq!(keys(&store, "t", "u"), ["t0", "t2"]);
+        store.compact_leftovers(100_000, &mut |_| panic!("nothing is left")).unwrap();
+    }
+}
+
+#[test]
 fn reclamation_resumes_after_crash() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
