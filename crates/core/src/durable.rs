@@ -300,6 +300,32 @@ pub struct RecoveredReplica {
     /// The accepted entries in slot order, each with its latest ballot. Applied entries may be omitted, except the last
     /// applied entry. Its presence shows that the omitted entries are still in the log on disk.
     pub entries: Vec<(Slot, Ballot, Entry)>,
+    /// The last unapplied entry that [`Self::load_entries`] has left on disk; zero if there is none.
+    pub omitted_through: Slot,
+}
+
+impl RecoveredReplica {
+    /// Sets the entries of a replica whose state machine is at the slot `applied`. Decided commands are charged to
+    /// `budget`, and stay on disk once it is used up, because the backlog of a rebuild can exceed the node's memory.
+    pub fn load_entries(
+        &mut self,
+        entries: impl IntoIterator<Item = (Slot, Ballot, Entry)>,
+        applied: Slot,
+        budget: &mut usize,
+    ) {
+        let mut next = applied.next();
+        for (slot, ballot, entry) in entries {
+            if slot == next && slot <= self.hard_state.decided {
+                next = slot.next();
+                *budget = budget.saturating_sub(entry.weight());
+                if *budget == 0 && entry.kind.is_evictable() {
+                    self.omitted_through = slot;
+                    continue;
+                }
+            }
+            self.entries.push((slot, ballot, entry));
+        }
+    }
 }
 
 /// The state recovered from the log.

@@ -131,6 +131,11 @@ pub enum ApplierTask {
         /// The encoded chunk.
         chunk: Bytes,
     },
+    /// Deletes the chunks of a replica's incomplete snapshot, if there are any.
+    AbandonSnapshot {
+        /// The receiving replica.
+        replica: ReplicaName,
+    },
     /// Reports that a replica will no longer import transferred ranges, because it was removed from its group or the
     /// group was merged into another. Other replicas on this node then stop waiting for those imports.
     Obsolete {
@@ -158,6 +163,7 @@ impl ApplierTask {
         match self {
             Self::Create { replica, .. }
             | Self::StoreSnapshot { replica, .. }
+            | Self::AbandonSnapshot { replica }
             | Self::Obsolete { replica }
             | Self::Pause { replica, .. }
             | Self::Destroy { replica } => replica.group,
@@ -171,7 +177,7 @@ impl ApplierTask {
 pub struct LogRead {
     /// The group's id.
     pub group: GroupId,
-    /// The lagging replica that needs the entries.
+    /// The replica that needs the entries: a lagging member, or the local replica after a rebuild.
     pub to: ReplicaName,
     /// The first slot to read.
     pub first: Slot,

@@ -78,6 +78,11 @@ impl EntryKind {
         self.changes_members() || self.moves_positions()
     }
 
+    /// Returns true if only the state machine reads a decided entry of this kind, so that it may wait on disk.
+    pub(crate) const fn is_evictable(self) -> bool {
+        matches!(self, Self::Noop | Self::Commands | Self::Expire)
+    }
+
     /// Returns true if the entry can change the range that a state machine serves.
     #[must_use]
     pub const fn moves_positions(self) -> bool {

@@ -12,6 +12,8 @@ mod standing;
 mod start;
 mod status;
 
+pub use crate::paxos::catch_up::Shortage;
+pub use crate::paxos::rebuild::RebuildStatus;
 pub use standing::Conflict;
 pub use status::ReplicaStatus;
 
@@ -24,6 +26,7 @@ use crate::heartbeats::Heartbeats;
 use crate::input::{ApplyReport, Input};
 use crate::ops::Pending;
 use crate::ops::neighbour_probes::Probing;
+use crate::paxos::catch_up::CopySpace;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
 use crate::policy::GroupLoad;
@@ -143,6 +146,7 @@ pub struct Node {
     low_disk_space: bool,
     /// See [`Input::Congested`].
     congested: bool,
+    copy_space: CopySpace,
     /// Bytes that replicas have written into the log's disk reserve.
     reserve_used: usize,
     /// True once the boot counter of the current boot is fsynced. The node sends nothing before that.
@@ -223,6 +227,12 @@ impl Node {
     /// Sets the [degraded](crate::degradation) nodes, which may include this node. Reads avoid them.
     pub fn note_degraded(&mut self, nodes: BTreeSet<NodeId>) {
         self.degraded = nodes;
+    }
+
+    /// Sets the disk space that incoming snapshots may use. Call this periodically, and before each
+    /// [`Input::SnapshotStored`] and [`Input::Installed`]. If the space is unknown, every snapshot is fetched.
+    pub fn note_spare_bytes(&mut self, bytes: Option<u64>) {
+        self.copy_space.spare = bytes;
     }
 
     /// Returns true once the boot counter is fsynced. The node must not reveal the counter before that.
@@ -494,6 +504,7 @@ impl Node {
             disk_space: self.disk_space,
             low_disk_space: self.low_disk_space,
             reserve_used: &mut self.reserve_used,
+            copy_space: &mut self.copy_space,
             record: &mut self.record,
             lease_on_disk: self.lease_on_disk,
             cluster_level: self.cluster_level,
@@ -523,8 +534,13 @@ impl Node {
             self.replicas.insert(group, replica);
             return false;
         }
-        let has_backpressure =
-            self.congested && (replica.state.stalled.is_some().or_bug(Bug::CongestionThrottlesAll, || true));
+        let has_backpressure = if replica.state.backlog.is_some() {
+            // A rebuild that has no space must not fill the rest of the disk with its log.
+            self.copy_space.shortage(group, now.instant, &self.config).is_some()
+                && replica.state.backlog_exceeds(self.config.log_retain_bytes)
+        } else {
+            self.congested && replica.state.stalled.is_some().or_bug(Bug::CongestionThrottlesAll, || true)
+        };
         let mut cx = self.context(now, effects);
         if has_backpressure {
             cx.disk_space = cx.disk_space.min(DiskSpace::Removals);

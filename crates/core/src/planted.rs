@@ -481,6 +481,12 @@ bugs! {
     SplitBeforeImport => "split-before-import",
     /// The backlog of one stalled state machine throttles all replicas of its node.
     CongestionThrottlesAll => "congestion-throttles-all",
+    /// An entry that waits for a rebuild leaves memory before its slot is durably marked as decided.
+    BacklogEvictedBeforeSync => "backlog-evicted-before-sync",
+    /// A replica fetches a snapshot that does not fit on its disk.
+    CopySizeUnchecked => "copy-size-unchecked",
+    /// A snapshot may use the disk space that other incoming snapshots still need.
+    ConcurrentCopiesIgnored => "concurrent-copies-ignored",
     /// A replica that missed a split delays installing a snapshot until this node has the child group's data, although
     /// the child group has removed this node.
     LostChildAwaited => "lost-child-awaited",

@@ -7,6 +7,7 @@
 //! - `Leading`, for the duties of a leader;
 //! - [`Replica`], for code that inspects or changes the role.
 
+mod backlog;
 mod context;
 mod dependencies;
 mod persistence;
@@ -200,7 +201,14 @@ impl Replica {
     pub(crate) fn advance_decided(&mut self, to: Slot, cx: &mut Context<'_>) {
         while self.state.decided < to {
             let slot = self.state.decided.next();
-            let Some((_, entry)) = self.state.log.get(slot) else { break };
+            let Some((_, entry)) = self.state.log.get(slot) else {
+                if self.state.backlog.is_none_or(|backlog| slot > backlog.evicted) {
+                    break;
+                }
+                // The startup has left this entry on disk. It is not structural.
+                self.state.decided = slot;
+                continue;
+            };
             // The leader may wait for the members to apply these entries. A no-op tests their disks.
             if (entry.kind.is_structural() || entry.kind == EntryKind::Noop) && self.state.advances_on_events() {
                 match &mut self.role {
@@ -231,6 +239,9 @@ impl Replica {
         if self.state.report.is_none() || self.state.applying >= self.state.decided {
             return;
         }
+        if self.state.backlog.is_some() {
+            return self.advance_backlog(cx);
+        }
         let entries: Vec<(Slot, Entry)> = self
             .state
             .log
@@ -238,6 +249,11 @@ impl Replica {
             .take_while(|(slot, _, _)| *slot <= self.state.decided)
             .map(|(slot, _, entry)| (slot, entry.clone()))
             .collect();
+        self.apply_entries(entries, cx);
+    }
+
+    /// Passes the next decided entries to the state machine.
+    fn apply_entries(&mut self, entries: Vec<(Slot, Entry)>, cx: &mut Context<'_>) {
         let Some((last, _)) = entries.last() else { return };
         assert_eq!(entries.len() as u64, last.0 - self.state.applying.0, "decided entries are applied without a gap");
         if self.state.applied >= self.state.applying {
@@ -277,7 +293,10 @@ impl Replica {
     pub(crate) fn waits_for_apply(&self) -> bool {
         match &self.role {
             Role::Follower(_) => {
-                self.state.report.is_none() || self.state.fetch.is_some() || self.state.member_reads.waits_for_apply()
+                self.state.report.is_none()
+                    || self.state.fetch.is_some()
+                    || self.state.backlog.is_some()
+                    || self.state.member_reads.waits_for_apply()
             }
             Role::Leader(leader) => leader.waits_for_apply(&self.state),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => true,
@@ -304,6 +323,7 @@ impl Replica {
             .chain(fetch)
             .chain(stalled)
             .chain(self.state.rebuild.map(|rebuild| rebuild.deadline))
+            .chain(self.state.backlog.and_then(|backlog| backlog.retry_at))
             .chain(recovery)
             .chain(transfer)
             .chain(self.state.member_reads.deadline())
@@ -312,7 +332,7 @@ impl Replica {
 
     /// Runs the timers that are due.
     pub(crate) fn on_tick(&mut self, cx: &mut Context<'_>) {
-        self.state.tick_fetch(cx);
+        self.state.tick_fetch(self.followed_leader(), cx);
         self.tick_stalled(cx);
         self.tick_rebuild(cx);
         self.tick_membership(cx);
@@ -340,6 +360,7 @@ impl Replica {
             self.resign(how, cx);
         }
         self.serve_early_pulls(cx);
+        self.advance_backlog(cx);
         self.state.answer_membership_queries(cx);
         self.flush_member_reads(cx);
         self.state.flush_hard_state(cx);

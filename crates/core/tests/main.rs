@@ -4,6 +4,7 @@
 
 mod cluster;
 mod codecs;
+mod copies;
 mod counting;
 mod degraded_elections;
 mod full_disks;

@@ -23,6 +23,9 @@ use std::time::Duration;
 /// The name of the file in the data directory that exists while the node is draining.
 pub const DRAIN_MARKER: &str = "draining";
 
+/// The limit on the decided entries that a start loads into memory, as a multiple of a leader's queue.
+const STARTUP_QUEUES: usize = 4;
+
 /// How long a founder listens for an existing cluster before it founds a new one.
 pub const FOUNDER_LISTEN_TIME: Duration = Duration::from_secs(2);
 
@@ -214,8 +217,14 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
         store.check_format_for(level)?;
     }
     truncate_to_retention(&mut log, &mut recovered.replicas, &machines, config.log_retain_bytes as u64)?;
+    let mut budget = config.queue_bytes.saturating_mul(STARTUP_QUEUES);
     for replica in &mut recovered.replicas {
-        replica.entries = reader.unapplied(replica.replica.group, last_unneeded_slot(replica, &machines))?;
+        match applied(replica, &machines) {
+            Some(applied) => reader.load(replica, applied, &mut budget)?,
+            None => {
+                replica.entries = reader.unapplied(replica.replica.group, last_unneeded_slot(replica, &machines))?
+            }
+        }
     }
     let is_revived = directory.join(REVIVED_MARKER).exists();
     if let Some(record) = &mut recovered.node {

@@ -11,6 +11,7 @@
 //! iteration share entries, messages and an fsync. The loop waits only on its inbox, its timer and its sockets.
 
 mod backpressure;
+mod copy_space;
 mod deferred_apply;
 mod degradation;
 mod effects;
@@ -301,6 +302,9 @@ impl Driver {
     }
 
     fn step(&mut self, input: Input) {
+        if matches!(input, Input::SnapshotStored { .. } | Input::Installed { .. }) {
+            self.measure_spare_space();
+        }
         self.node.step(crate::clock::now(), input, &mut self.effects);
     }
 

@@ -77,7 +77,7 @@ pub fn paths() -> Value {
             "replicas": {
                 "type": "array",
                 "items": { "type": "object" },
-                "description": "The status of each local replica.",
+                "description": "The status of each local replica. `rebuild` is null, running, no_space or blocked.",
             },
             "load": { "type": "object", "description": "CPU and disk use, and any obstacle to shedding load." },
             "min_size": { "type": "integer", "description": "The minimum number of voters per group." },
@@ -137,7 +137,7 @@ pub fn paths() -> Value {
             "disk_findings": {
                 "type": "array",
                 "items": { "type": "object" },
-                "description": "Findings about rolled-back, copied or failing disks, with `kind`, `node` and `text`.",
+                "description": "Rolled-back, copied, failing or too small disks, with `kind`, `node` and `text`.",
             },
             "stalls": stalls,
             "held_level": held_level,
@@ -214,6 +214,7 @@ pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>
                 "check_overdue": checked.as_ref().is_some_and(|it| it.is_overdue(serving.settings.check_interval)),
                 "checking": serving.checks.is_reading(status.replica.group),
                 "quarantined": replica.as_ref().is_some_and(|replica| replica.is_quarantined),
+                "rebuild": status.rebuild.map(|rebuild| rebuild.name()),
                 "damaged": replica.as_ref().is_some_and(|replica| replica.is_damaged),
                 "load_permille": stats.map(|stats| stats.load_permille.load(Ordering::Relaxed)),
                 "hot_spot": replica.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),

@@ -101,6 +101,7 @@ impl Log {
                 .replicas
                 .values()
                 .map(|log| RecoveredReplica {
+                    omitted_through: Slot(0),
                     replica: log.replica,
                     inviter: log.inviter,
                     hard_state: log.hard,

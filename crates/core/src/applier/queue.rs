@@ -51,13 +51,15 @@ impl<S: Store> Applier<S> {
         Ok(output)
     }
 
-    /// Returns the size in bytes of the decided entries that are queued for stalled state machines.
+    /// Returns the size in bytes of the decided entries that wait for another group's data. The node itself limits
+    /// the queue of a quarantined state machine.
     #[must_use]
     pub fn stalled_bytes(&self) -> usize {
         if !self.any_stalled {
             return 0;
         }
-        self.queues.values().filter(|queue| queue.stalled.is_some()).map(|queue| queue.bytes).sum()
+        let stalled = self.queues.iter().filter(|(_, queue)| queue.stalled.is_some());
+        stalled.filter(|(group, _)| !self.quarantines.holds(**group)).map(|(_, queue)| queue.bytes).sum()
     }
 
     /// Appends decided entries to their state machine's queue, skipping those already queued or applied.

@@ -11,7 +11,7 @@ use crate::types::{GroupId, ReplicaName, Slot};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 /// The maximum number of pinned snapshots.
@@ -28,7 +28,7 @@ const EVICTION_DIVISOR: u32 = 2;
 /// A pinned snapshot, shared with the threads that read it.
 struct Shared<V: Read> {
     reader: Mutex<Reader<V>>,
-    /// True if the last chunk has been read.
+    /// True if the last chunk has been read, or the receiver has declined the rest.
     is_fully_read: AtomicBool,
 }
 
@@ -40,7 +40,13 @@ struct Reader<V: Read> {
 
 struct Source<V: Read> {
     group: GroupId,
+    to: ReplicaName,
+    pinned_at: Instant,
     last_used: Instant,
+    /// The cursor of the latest read.
+    cursor: Option<Bytes>,
+    /// Alive while that read is queued or running.
+    reading: Weak<()>,
     shared: Arc<Shared<V>>,
 }
 
@@ -72,6 +78,14 @@ impl<V: Read> Sources<V> {
         self.pinned.retain(|_, source| source.group != group);
     }
 
+    /// Returns the snapshot for a repeated first request. An old snapshot is not sent again, because the receiver may
+    /// have rejected it as stale.
+    pub(super) fn unstarted(&self, to: ReplicaName, now: Instant) -> Option<u64> {
+        let (number, source) = self.pinned.iter().rfind(|(_, source)| source.to == to)?;
+        let is_current = source.reading.strong_count() > 0 || now.since(source.pinned_at) <= self.idle_timeout;
+        (source.cursor.is_none() && is_current).then_some(*number)
+    }
+
     /// Returns true if a snapshot may be pinned for `to`. Otherwise queues the receiver, which retries soon. The queue
     /// is FIFO, so that lagging replicas cannot starve a new learner that a group needs.
     pub(super) fn admits(&mut self, to: ReplicaName, now: Instant) -> bool {
@@ -95,7 +109,7 @@ impl<V: Read> Sources<V> {
     }
 
     /// Pins a snapshot and returns its ID. Call this after `admits` has returned true for the receiver.
-    pub(super) fn pin(&mut self, group: GroupId, source: SnapshotSource<V>, now: Instant) -> u64 {
+    pub(super) fn pin(&mut self, (group, to): (GroupId, ReplicaName), source: SnapshotSource<V>, now: Instant) -> u64 {
         let oldest = self.pinned.iter().min_by_key(|(_, source)| source.last_used).map(|(number, _)| *number);
         if let Some(oldest) = oldest.filter(|_| self.pinned.len() >= MAX_PINNED) {
             self.pinned.remove(&oldest);
@@ -104,7 +118,8 @@ impl<V: Read> Sources<V> {
         self.next += 1;
         let reader = Mutex::new(Reader { source, prefetched: None });
         let shared = Arc::new(Shared { reader, is_fully_read: AtomicBool::new(false) });
-        self.pinned.insert(number, Source { group, last_used: now, shared });
+        let source = Source { group, to, pinned_at: now, last_used: now, cursor: None, reading: Weak::new(), shared };
+        self.pinned.insert(number, source);
         number
     }
 
@@ -118,11 +133,16 @@ impl<V: Read> Sources<V> {
         now: Instant,
     ) -> ChunkRead<V> {
         let source = self.pinned.get_mut(&number).filter(|source| source.group == group);
+        let mut token = Some(Arc::new(()));
         let shared = source.map(|source| {
             source.last_used = now;
+            token.take_if(|_| source.reading.strong_count() > 0 && source.cursor.as_ref() == cursor);
+            if let Some(token) = &token {
+                (source.cursor, source.reading) = (cursor.cloned(), Arc::downgrade(token));
+            }
             source.shared.clone()
         });
-        ChunkRead { group, to, number, cursor: cursor.cloned(), bytes, shared }
+        ChunkRead { group, to, number, cursor: cursor.cloned(), bytes, shared, token }
     }
 }
 
@@ -134,9 +154,17 @@ pub struct ChunkRead<V: Read> {
     cursor: Option<Bytes>,
     bytes: usize,
     shared: Option<Arc<Shared<V>>>,
+    /// Shows the snapshot that this read is pending; `None` for a duplicate.
+    token: Option<Arc<()>>,
 }
 
 impl<V: Read> ChunkRead<V> {
+    /// Returns true if a read of the same chunk is still pending. The caller should then drop this one.
+    #[must_use]
+    pub fn is_duplicate(&self) -> bool {
+        self.token.is_none()
+    }
+
     /// Reads the chunk and returns it as an input for the node. The input has snapshot ID zero if the requested
     /// snapshot is not pinned.
     pub fn read(&self) -> Result<Input, StoreError> {
@@ -155,8 +183,8 @@ impl<V: Read> ChunkRead<V> {
                     chunk => chunk?,
                 },
             };
+            shared.is_fully_read.store(chunk.as_ref().is_none_or(|chunk| chunk.done), Ordering::Relaxed);
             if let Some(chunk) = chunk {
-                shared.is_fully_read.store(chunk.done, Ordering::Relaxed);
                 piece.snapshot = self.number;
                 piece.after = (!chunk.done).then(|| chunk.after.clone());
                 piece.chunk = chunk.into_bytes();
@@ -170,7 +198,9 @@ impl<V: Read> ChunkRead<V> {
         let Input::SnapshotRead { piece: SnapshotPiece { after: Some(after), .. }, .. } = input else { return Ok(()) };
         let Some(shared) = &self.shared else { return Ok(()) };
         let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(chunk) = reader.source.chunk(Some(after), self.bytes)? {
+        if reader.prefetched.as_ref().is_none_or(|(from, _)| from != after)
+            && let Some(chunk) = reader.source.chunk(Some(after), self.bytes)?
+        {
             reader.prefetched = Some((after.clone(), chunk));
         }
         Ok(())

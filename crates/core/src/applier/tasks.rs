@@ -54,6 +54,10 @@ impl<S: Store> Applier<S> {
             ApplierTask::StoreSnapshot { replica, snapshot, chunk, .. } => {
                 self.run_with_follow_up(|applier, output| applier.store_snapshot(*replica, *snapshot, chunk, output))
             }
+            ApplierTask::AbandonSnapshot { replica } => self.run_with_follow_up(|applier, _| {
+                applier.sinks.abandon(*replica);
+                Ok(replica.group)
+            }),
             ApplierTask::Obsolete { replica } => {
                 self.run_with_follow_up(|applier, output| Ok(applier.waive_imports(*replica, output)))
             }
@@ -151,7 +155,8 @@ impl<S: Store> Applier<S> {
     fn pinned(&mut self, group: GroupId, to: ReplicaName, snapshot: u64, now: Instant) -> u64 {
         match self.machines.get(&group).filter(|_| snapshot == 0) {
             _ if self.is_diverged(group) || self.is_damaged(group) => 0,
-            Some(machine) if self.sources.admits(to, now) => self.sources.pin(group, machine.snapshot(), now),
+            Some(_) if let Some(number) = self.sources.unstarted(to, now) => number,
+            Some(machine) if self.sources.admits(to, now) => self.sources.pin((group, to), machine.snapshot(), now),
             Some(_) => 0,
             None => snapshot,
         }

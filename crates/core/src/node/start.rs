@@ -62,6 +62,7 @@ impl Node {
             degraded: BTreeSet::new(),
             low_disk_space: false,
             congested: false,
+            copy_space: Default::default(),
             touched: BTreeSet::new(),
             invitations: Vec::new(),
             probing: Probing::default(),
@@ -111,8 +112,14 @@ impl Node {
                 let inviter = another_member(*name, None, &report.state.configuration);
                 effects.writes.push(Write::Create { replica: *name, after: Slot(1), inviter });
                 let hard_state = HardState::default();
-                let created =
-                    RecoveredReplica { replica: *name, inviter, hard_state, truncated: Slot(1), entries: Vec::new() };
+                let created = RecoveredReplica {
+                    replica: *name,
+                    inviter,
+                    hard_state,
+                    truncated: Slot(1),
+                    entries: Vec::new(),
+                    omitted_through: Slot(0),
+                };
                 self.recover_replica(created, Some(report.clone()), machines, effects)?;
             } else {
                 effects.tasks.push(ApplierTask::Destroy { replica: *name });

@@ -1,6 +1,6 @@
 //! Read-only queries about the replicas of a node, for routing, policies, status pages and metrics.
 
-use super::Node;
+use super::{Node, RebuildStatus, Shortage};
 use crate::group::read_gate::ReadGate;
 use crate::group::{Configuration, Link, Member};
 use crate::ops::neighbour_probes::ProbeCounts;
@@ -38,6 +38,8 @@ pub struct ReplicaStatus {
     pub pending: u64,
     /// The remaining time of a leader's lease; zero at other replicas.
     pub lease: std::time::Duration,
+    /// The progress of the rebuild, if the replica is quarantined.
+    pub rebuild: Option<RebuildStatus>,
 }
 
 impl Node {
@@ -64,6 +66,7 @@ impl Node {
         };
         let leader = self.leadership(replica.state.name.group).and_then(|(leader, _)| leader);
         let leads = replica.is_leader();
+        let lacks_space = self.copy_space.shortage(replica.state.name.group, now.instant, &self.config).is_some();
         ReplicaStatus {
             replica: replica.state.name,
             role,
@@ -74,6 +77,7 @@ impl Node {
             applied: replica.state.applied,
             flushed: replica.state.flushed,
             configuration: replica.state.configuration.clone(),
+            rebuild: replica.state.rebuild_status(lacks_space, now.instant, &self.config),
             pending: if leads { replica.state.cursor.through.0.saturating_sub(replica.state.decided.0) } else { 0 },
             lease: if leads {
                 replica.state.read_gate.permit().remaining(now.instant)
@@ -81,6 +85,15 @@ impl Node {
                 std::time::Duration::ZERO
             },
         }
+    }
+
+    /// Returns the copies that this node has recently declined for lack of disk space.
+    pub fn shortages(&self, now: Instant) -> impl Iterator<Item = Shortage> {
+        self.copy_space.shortages(now, &self.config).map(move |shortage| {
+            let is_member =
+                self.replicas.get(&shortage.group).is_some_and(|it| Membership::of(it) == Membership::Member);
+            Shortage { must_move: shortage.must_move && is_member, ..shortage }
+        })
     }
 
     /// Returns a replica's read gate, which stays valid until the replica is deleted or the process exits.

@@ -16,9 +16,13 @@
 //! and switches to another member after a timeout. Normal replication ([`crate::paxos::leader`]) is enough for most
 //! lagging replicas.
 
+mod estimate;
 mod snapshots;
+mod space;
 
 pub(crate) use snapshots::Fetch;
+pub(crate) use space::CopySpace;
+pub use space::Shortage;
 
 use crate::durable::Write;
 use crate::entry::Entry;

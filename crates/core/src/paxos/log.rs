@@ -1,5 +1,5 @@
-//! The in-memory part of a replica's log: all unapplied entries, and a bounded cache of applied ones. It also tracks
-//! the size of the entries that are only on disk.
+//! The in-memory part of a replica's log: the unapplied entries, except for the backlog of a rebuild, and a bounded
+//! cache of applied ones. It also tracks the size of the entries that are only on disk.
 
 use crate::entry::Entry;
 use crate::types::{Ballot, Slot};
@@ -132,6 +132,18 @@ impl Log {
                 _ => break,
             }
         }
+    }
+
+    /// Like [`Self::trim`], but for unapplied entries above `after`. Keeps the kinds that the protocol still looks up.
+    /// Returns the last slot that it has visited.
+    pub(crate) fn evict(&mut self, mut after: Slot, limit: Slot, bytes: usize) -> Slot {
+        while self.bytes > bytes && after < limit {
+            after = after.next();
+            if self.get(after).is_some_and(|(_, entry)| entry.kind.is_evictable()) {
+                self.bytes -= self.entries.remove(&after).map_or(0, |(_, entry)| entry.weight());
+            }
+        }
+        after
     }
 
     fn drop_memory(&mut self, through: Slot) {

@@ -71,6 +71,8 @@ pub(crate) struct MembershipChange {
     probed: Option<Instant>,
     /// A node that is being added but has refused to host a replica of this group.
     rejected_by: Option<NodeId>,
+    /// A new learner that has no disk space for its copy, and the bytes that it needs.
+    lacks_space: Option<(NodeId, u64)>,
     /// The nodes of `add` that were reported as down, each with the time of the last report.
     down: BTreeMap<NodeId, Instant>,
     /// True while writes are paused so that all entries before the next configuration get decided.
@@ -98,6 +100,7 @@ impl MembershipChange {
             asked: None,
             probed: None,
             rejected_by: None,
+            lacks_space: None,
             down: BTreeMap::new(),
             pauses_writes: false,
             needed: Vec::new(),

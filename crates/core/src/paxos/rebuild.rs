@@ -11,14 +11,16 @@
 //! voters or of good copies.
 //!
 //! A snapshot must not be older than the state that it replaces, so the state machine pauses first. It applies entries
-//! again between attempts, because the group may need that for a membership change or a recovery.
+//! again between attempts, because the group may need that for a membership change or a recovery. Meanwhile the
+//! decided entries wait in the log on disk.
 
+use crate::config::Config;
 use crate::effects::ApplierTask;
 use crate::group::Configuration;
 use crate::paxos::leader::{Activity, Leading};
 use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::NodeId;
 
@@ -28,6 +30,46 @@ pub(crate) struct Rebuild {
     step: Step,
     /// The time of the next step.
     pub(crate) deadline: Instant,
+    began_at: Instant,
+    /// The time at which the last chunk was stored.
+    pub(super) advanced_at: Instant,
+}
+
+/// The outlook of a rebuild.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RebuildStatus {
+    /// The rebuild has just begun, or is receiving data.
+    Running,
+    /// The disk has no space for the copy.
+    NoSpace,
+    /// No data arrives, or the rebuild has lasted longer than [`Config::change_limit`]. The replica keeps trying.
+    Blocked,
+}
+
+impl RebuildStatus {
+    /// Returns the name in a node's status.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::NoSpace => "no_space",
+            Self::Blocked => "blocked",
+        }
+    }
+}
+
+impl ReplicaState {
+    pub(crate) fn rebuild_status(&self, lacks_space: bool, now: Instant, config: &Config) -> Option<RebuildStatus> {
+        let rebuild = self.rebuild?;
+        let is_running = now.since(rebuild.advanced_at) <= config.snapshot_timeout * 2
+            && now.since(rebuild.began_at) <= config.change_limit
+            && !self.others().is_empty();
+        Some(match (lacks_space, is_running) {
+            (true, _) => RebuildStatus::NoSpace,
+            (false, true) => RebuildStatus::Running,
+            (false, false) => RebuildStatus::Blocked,
+        })
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,19 +83,22 @@ enum Step {
 impl Replica {
     /// Begins or ends the rebuild.
     pub(crate) fn on_quarantined(&mut self, is_quarantined: bool, cx: &mut Context<'_>) {
-        let first = Rebuild { step: Step::Applying, deadline: cx.now.instant };
+        let now = cx.now.instant;
+        let first = Rebuild { step: Step::Applying, deadline: now, began_at: now, advanced_at: now };
         self.state.rebuild = is_quarantined.then(|| self.state.rebuild.unwrap_or(first));
     }
 
     /// Takes the next step of the rebuild, if that is due.
     pub(crate) fn tick_rebuild(&mut self, cx: &mut Context<'_>) {
-        let Some(Rebuild { step, .. }) = self.state.rebuild.filter(|it| it.deadline <= cx.now.instant) else { return };
+        let Some(rebuild @ Rebuild { step, .. }) = self.state.rebuild.filter(|it| it.deadline <= cx.now.instant) else {
+            return;
+        };
         self.if_leading(|leading| leading.hand_over(cx));
         let may_fetch = matches!(self.role, Role::Follower(_) | Role::Candidate(_))
             && self.state.recovery.is_none()
             && !self.state.awaits_replay(cx);
         let next = match step {
-            Step::Applying if may_fetch => Step::Paused,
+            Step::Applying if may_fetch && (self.state.fetch.is_some() || !self.state.awaits_space(cx)) => Step::Paused,
             Step::Paused if may_fetch => {
                 if planted::on(Bug::RebuildDiscardsFirst) {
                     cx.effects.tasks.push(ApplierTask::Destroy { replica: self.state.name });
@@ -68,7 +113,8 @@ impl Replica {
         if is_paused != (step != Step::Applying) {
             cx.effects.tasks.push(ApplierTask::Pause { replica: self.state.name, is_paused });
         }
-        self.state.rebuild = Some(Rebuild { step: next, deadline: cx.now.instant.after(cx.config.election_min) });
+        self.state.rebuild =
+            Some(Rebuild { step: next, deadline: cx.now.instant.after(cx.config.election_min), ..rebuild });
     }
 
     /// Requests a snapshot from the leader, which hands over if it is quarantined too, or else from a random member.

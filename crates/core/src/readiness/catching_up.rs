@@ -4,7 +4,7 @@
 
 use super::Membership;
 use crate::message::{Message, PeerMessage};
-use crate::node::ReplicaStatus;
+use crate::node::{RebuildStatus, ReplicaStatus};
 use crate::time::Instant;
 use crate::types::{GroupId, Slot};
 use std::collections::BTreeMap;
@@ -70,6 +70,10 @@ impl CatchUpTracker {
         for status in replicas.iter().filter(|status| status.membership != Membership::Former) {
             let Some(known) = self.pending.get(&status.replica.group) else { continue };
             if is_late && status.membership == Membership::Invited && known.is_none() {
+                continue;
+            }
+            // A replica that cannot be rebuilt may never catch up.
+            if status.rebuild.is_some_and(|rebuild| rebuild != RebuildStatus::Running) {
                 continue;
             }
             let leads = (status.role == "leader").then_some((status.decided, Instant::default()));

@@ -17,6 +17,7 @@ fn status(group: u64, role: &'static str, applied: u64, decided: u64) -> Replica
         configuration: None,
         pending: 0,
         lease: Duration::ZERO,
+        rebuild: None,
     }
 }
 
@@ -61,6 +62,17 @@ fn only_groups_of_which_the_node_is_a_member_count() {
         let replicas = [ReplicaStatus { membership, ..status(1, "follower", 1, 9) }];
         let ready = [100, 105].map(|second| unready(&mut node, &replicas, at(second)).is_none());
         assert_eq!(ready, expected, "{membership:?}");
+    }
+}
+
+#[test]
+fn only_a_running_rebuild_makes_the_node_unready() {
+    let halted = |it| [ReplicaStatus { rebuild: Some(it), leader: Some(NodeId(2)), ..status(1, "follower", 3, 9) }];
+    for impossible in [RebuildStatus::NoSpace, RebuildStatus::Blocked] {
+        let mut node = CatchUpTracker::new([GroupId(1)].into_iter());
+        node.record_decided(GroupId(1), Slot(9), at(1));
+        assert_eq!(unready(&mut node, &halted(impossible), at(2)), None);
+        assert!(unready(&mut node, &halted(RebuildStatus::Running), at(3)).is_some_and(|it| it.contains("rebuilding")));
     }
 }
 

@@ -7,6 +7,7 @@ use crate::effects::{Effects, Reply};
 use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
 use crate::ops::neighbour_probes::Probing;
+use crate::paxos::catch_up::CopySpace;
 use crate::rng::Rng;
 use crate::time::Now;
 use crate::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, WriteId};
@@ -34,6 +35,8 @@ pub(crate) struct Context<'a> {
     /// The number of reserved bytes that this node's replicas have used. The reserve is space set aside for essential
     /// log writes on a full disk.
     pub(crate) reserve_used: &'a mut usize,
+    /// The disk space for incoming snapshots.
+    pub(crate) copy_space: &'a mut CopySpace,
     pub(crate) record: &'a mut NodeRecord,
     /// The duration of the longest lease that this node has granted to any leader, as recorded on disk, in nanoseconds.
     pub(crate) lease_on_disk: u64,

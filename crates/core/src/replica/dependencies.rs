@@ -21,7 +21,7 @@ impl ReplicaState {
             |target: &Replica| target.may_import_from(self.name.group, cx).or_bug(Bug::ImportNotDurable, || false);
         // Keep the replica while it applies entries, because one of those entries could split the group or transfer a
         // range to another group.
-        let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.applying;
+        let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.decided;
         let works = works.or_bug(Bug::DeletedBeforeReplay, || false);
         has_unflushed_child
             || works

@@ -1,5 +1,6 @@
 //! Creates a replica, either empty or from its log and state machine after a restart.
 
+use super::backlog::Backlog;
 use super::{Context, Replica, ReplicaState, Role};
 use crate::durable::{HardState, RecoveredReplica, Write};
 use crate::group::read_gate::ReadGate;
@@ -71,6 +72,7 @@ impl Replica {
             fetch_at: Instant(0),
             stalled: None,
             rebuild: None,
+            backlog: None,
             recovery: None,
             merger: None,
             tombstoned: false,
@@ -102,6 +104,8 @@ impl Replica {
             replica.state.flushed = report.applied;
             replica.state.configuration = Some(report.state.configuration.clone());
             replica.state.configuration_slot = report.applied;
+            let omitted = recovered.omitted_through;
+            replica.state.backlog = (omitted > report.applied).then(|| Backlog::through(omitted));
             replica.state.report = Some(report);
             replica.state.close_gap(cx);
             replica.state.reset_cursor(cx);
@@ -111,7 +115,7 @@ impl Replica {
         } else {
             replica.state.reset_cursor(cx);
         }
-        let mut held = replica.state.log.truncated().max(replica.state.applied);
+        let mut held = replica.state.log.truncated().max(replica.state.applied).max(recovered.omitted_through);
         while held < recovered.hard_state.decided && replica.state.log.get(held.next()).is_some() {
             held = held.next();
         }

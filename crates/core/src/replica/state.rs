@@ -1,6 +1,7 @@
 //! The state that a replica has in every role, and its view of the members.
 
 use super::Context;
+use super::backlog::Backlog;
 use crate::durable::{HardState, MergeTarget};
 use crate::effects::Outgoing;
 use crate::group::Configuration;
@@ -128,6 +129,8 @@ pub(crate) struct ReplicaState {
     pub(crate) stalled: Option<(Slot, Instant)>,
     /// Set while the replica is quarantined.
     pub(crate) rebuild: Option<Rebuild>,
+    /// Set while decided entries wait in the log, and not in the applier's queue.
+    pub(crate) backlog: Option<Backlog>,
     /// The unsafe recovery that this replica runs.
     pub(crate) recovery: Option<Recovery>,
     /// The group into which this replica's group was merged, to be recorded in the replica's tombstone.

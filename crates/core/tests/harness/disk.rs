@@ -78,6 +78,7 @@ impl Disk {
     /// Returns the state that a restart recovers.
     pub(crate) fn recovered(&self) -> Recovered {
         let replica = |log: &ReplicaLog| RecoveredReplica {
+            omitted_through: Slot(0),
             replica: log.replica,
             inviter: log.inviter,
             hard_state: log.hard,

@@ -269,7 +269,9 @@ impl Cluster {
 
     fn read_log(&mut self, letter: char, read: LogRead) {
         let LogRead { group, to, first, last, .. } = read;
-        let entries = self.host(letter).disk.entries(group, first, last);
+        let host = self.host(letter);
+        let entries = if host.is_log_unreadable { Vec::new() } else { host.disk.entries(group, first, last) };
+        host.entries_read += entries.len();
         self.input(letter, Input::LogRead { group, to, first, entries });
     }
 

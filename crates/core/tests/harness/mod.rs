@@ -45,6 +45,11 @@ pub(crate) struct Host {
     pub(crate) store: MapStore,
     /// The offset of this host's wall clock.
     pub(crate) wall_skew_micros: u64,
+    /// The limit on the decided commands that a start loads into memory.
+    pub(crate) startup_bytes: usize,
+    /// The number of entries that were read back from the log.
+    pub(crate) entries_read: usize,
+    pub(crate) is_log_unreadable: bool,
     /// True while the applier is suspended.
     apply_held: bool,
     pub(crate) process: Option<Process>,
@@ -171,6 +176,9 @@ impl Cluster {
             disk: Disk::default(),
             store: MapStore::new(),
             wall_skew_micros: 0,
+            startup_bytes: usize::MAX,
+            entries_read: 0,
+            is_log_unreadable: false,
             apply_held: false,
             process: None,
         };
@@ -205,6 +213,13 @@ impl Cluster {
         let boot = Boot { fresh_id: id(letter), nonce: boot_number, seed: boot_number, origin: host.origin.clone() };
         let (mut recovered, machines) = (host.disk.recovered(), applier.reports());
         recovered.leave_out_applied(&machines);
+        let mut budget = host.startup_bytes;
+        for replica in &mut recovered.replicas {
+            if let Some(state) = applier.state(replica.replica.group) {
+                let entries = std::mem::take(&mut replica.entries);
+                replica.load_entries(entries, state.applied, &mut budget);
+            }
+        }
         let recovered = Node::recover(host.config.clone(), boot, recovered, machines, now);
         let (mut node, effects) = match recovered {
             Ok(recovered) => recovered,

@@ -31,8 +31,12 @@ impl SnapshotReader {
         Ok(Self { readings })
     }
 
-    /// Queues a chunk read. The queue is bounded, because each receiver requests one chunk at a time.
+    /// Queues a chunk read. The queue is bounded, because each receiver requests one chunk at a time, and a
+    /// repeated request is dropped.
     pub(super) fn read(&self, reading: ChunkRead<RocksView>) {
+        if reading.is_duplicate() {
+            return;
+        }
         // The send cannot fail while this handle exists.
         let _ = self.readings.send(reading);
     }

@@ -78,6 +78,7 @@ impl Driver {
             (true, true) | (false, false) => {}
         }
         let (usage, level) = (self.usage(crate::clock::instant()), self.offered_level());
+        let lacks_space = self.drains_for_space();
         let is_slow = view.degraded.is_some() || self.serving.watchdog.is_disk_stalled();
         let round_trips = self.round_trips(|time| time.minimum);
         let Some(gossip) = &mut self.gossip else { return };
@@ -88,7 +89,7 @@ impl Driver {
         let own = LocalStatus {
             // The node does not report the first phase of a shutdown, the leadership transfers, as draining. Otherwise
             // the policies would move replicas off a node that might only be restarting.
-            draining: self.draining || is_failing || self.phase == Phase::Stopping,
+            draining: self.draining || is_failing || lacks_space || self.phase == Phase::Stopping,
             full,
             degraded: is_slow && self.policy_runner.runner.settings.switches.leaders,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),

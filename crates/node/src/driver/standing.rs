@@ -11,7 +11,7 @@ use std::time::Duration;
 /// How long a node reports that writes may have been lost.
 const LOSS_REPORT_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A finding about a rolled-back, copied or failing disk, for the node's status and metrics.
+/// A finding about a rolled-back, copied, failing or too small disk, for the node's status and metrics.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct DiskFinding {
     /// One of [`Self::KINDS`].
@@ -24,7 +24,10 @@ pub struct DiskFinding {
 
 impl DiskFinding {
     /// The kinds of finding.
-    pub const KINDS: [&'static str; 4] = ["held_node", "copied_cluster", "possibly_lost_writes", "failing_disk"];
+    pub const KINDS: [&'static str; 5] =
+        ["held_node", "copied_cluster", "possibly_lost_writes", "failing_disk", Self::NO_SPACE];
+
+    pub(super) const NO_SPACE: &'static str = "no_space_for_copy";
 
     fn of_conflict(Conflict { node, address, hold }: &Conflict) -> Self {
         let (kind, state) = match hold {
@@ -91,6 +94,7 @@ impl Driver {
             findings.push(DiskFinding::of_conflict(&own));
         }
         findings.extend(self.is_disk_failing.then(|| DiskFinding::of_failure(self.node.id())));
+        findings.extend(self.shortage_finding());
         let known = &self.serving.view.load().disk_findings;
         for finding in findings.iter().filter(|finding| !known.contains(finding)) {
             tracing::warn!(kind = finding.kind, "{}", finding.text);

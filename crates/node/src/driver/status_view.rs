@@ -72,6 +72,7 @@ impl Driver {
         self.serving.watchdog.event_loop.begin_step();
         self.measure(crate::clock::instant());
         self.refresh_far_links();
+        self.review_copy_space();
         let fenced = self.node.fenced_count();
         if std::mem::replace(&mut self.fenced, fenced) != fenced {
             self.apply.push(Job::Txn(Box::new(TxnJob::Fenced(fenced))));
@@ -83,6 +84,10 @@ impl Driver {
         let groups = replicas.iter().filter_map(|replica| replica.configuration.as_ref());
         let short_timeouts = ShortTimeouts::find(self.node.config(), groups, &round_trips);
         let unready = readiness::unready(&mut self.catching_up, &replicas, crate::clock::instant());
+        let unready = unready.map(|why| match self.shortage_finding() {
+            Some(finding) => format!("{why}; {}", finding.text),
+            None => why,
+        });
         let view = NodeView {
             cluster: self.node.cluster(),
             unready: self.describe_hold().or(unready),
@@ -94,7 +99,7 @@ impl Driver {
             departed: self.gossip.as_ref().map(GossipState::departed).unwrap_or_default(),
             broken_links: self.transport.as_ref().map(Transport::broken_links).unwrap_or_default(),
             known_peers: self.peers.len(),
-            draining: self.draining || self.is_disk_failing,
+            draining: self.draining || self.is_disk_failing || self.drains_for_space(),
             level_limit: self.gossip.as_ref().map(|gossip| gossip.level_limit(crate::clock::instant())),
             problem,
             waiting: self.pending.len(),

@@ -280,7 +280,7 @@ fn load() -> Vec<SampledMetric<Scrape>> {
         ),
         SampledMetric::gauges(
             "scatter_disk_findings",
-            "The nodes whose disk this node knows to be rolled back, copied or failing, by the consequence.",
+            "The nodes whose disk this node knows to be rolled back, copied, failing or too small, by the consequence.",
             "kind",
             |scrape: &Scrape| {
                 let count = |kind| scrape.view.disk_findings.iter().filter(|finding| finding.kind == kind).count();

@@ -36,6 +36,8 @@ pub struct SnapshotRequests {
     /// The replicas that are fetching a snapshot from this host, each with (snapshot ID, snapshot slot, time of its
     /// last request).
     reading: BTreeMap<ReplicaName, (u64, Slot, Time)>,
+    /// The highest snapshot ID so far. A repeated request gets its earlier snapshot, which overtakes nobody.
+    newest: u64,
 }
 
 impl SnapshotRequests {
@@ -48,7 +50,8 @@ impl SnapshotRequests {
             // Compare the snapshot IDs, because a delayed reply can make the replica request an earlier snapshot again.
             // The host need not have kept that snapshot.
             let was_read = self.reading.remove(to).is_some_and(|(snapshot, ..)| snapshot == requested);
-            require(51, piece.snapshot != 0 || !was_read, || {
+            let is_declined = piece.cursor.as_ref().is_some_and(|cursor| cursor.starts_with(&[0]));
+            require(51, piece.snapshot != 0 || !was_read || is_declined, || {
                 format!("the snapshot for {to} was evicted, although the next chunk was requested in time")
             })?;
             if piece.snapshot != 0 && piece.after.is_some() {
@@ -66,13 +69,20 @@ impl SnapshotRequests {
         for input in &done.inputs {
             match input {
                 Input::SnapshotRead { to, piece, .. } if piece.snapshot == 0 => drop(self.early.insert(*to)),
-                Input::SnapshotRead { to, .. } => drop(self.early.remove(to)),
+                Input::SnapshotRead { to, piece, .. } => {
+                    self.newest = self.newest.max(piece.snapshot);
+                    self.early.remove(to);
+                }
                 _ => {}
             }
         }
     }
 
     fn on_first(&mut self, to: ReplicaName, piece: &SnapshotPiece, now: Time) -> CheckResult {
+        if (1..=self.newest).contains(&piece.snapshot) {
+            return Ok(());
+        }
+        self.newest = self.newest.max(piece.snapshot);
         let known = self.waiting.remove(&to);
         let first = if self.early.remove(&to) { 0 } else { known.map_or(now, |waiting| waiting.first) };
         let known = known.filter(|waiting| now - waiting.requested < TIMEOUT);

@@ -110,6 +110,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl groups {group}",
     ),
     (
+        "no_space_for_copy",
+        "The replica cannot be added, catch up or be rebuilt. If it is a voter, its group has one good copy less.",
+        "Free disk space, enlarge the disk, or start a spare node, to which a voter moves automatically:",
+        "scatterctl nodes",
+    ),
+    (
         "disk_full",
         "The node rejects writes, and so does any group with full disks on a majority. Deletes still work.",
         "Free disk space, enlarge the disk, or move the node's replicas to a spare node:",

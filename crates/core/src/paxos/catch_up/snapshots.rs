@@ -1,5 +1,6 @@
 //! Snapshot transfer: serves chunks to lagging members, fetches chunks, and installs the resulting state machine.
 
+use super::space::{NO_SNAPSHOT, Reservation, declined_bytes};
 use crate::durable::Write;
 use crate::effects::ApplierTask;
 use crate::entry::{DiskSpace, EntryKind};
@@ -15,6 +16,12 @@ use std::time::Duration;
 
 /// The longest wait before a new replica again requests a chunk that arrived before its creation was fsynced.
 const EARLY_CHUNK_RETRY: Duration = Duration::from_millis(500);
+
+/// The number of times that a chunk request is repeated before the transfer is abandoned.
+const MAX_RETRIES: u32 = 4;
+
+/// The same limit if the sender leads. Its heartbeats show that it is only slow, and a new transfer would be no faster.
+const MAX_LEADER_RETRIES: u32 = 24;
 
 /// A snapshot being fetched.
 #[derive(Clone, Debug)]
@@ -35,6 +42,8 @@ pub(crate) struct Fetch {
     attempts: u32,
     /// The promised ballot when the transfer began.
     ballot: Ballot,
+    /// The disk space of the copy, once the first chunk has shown its size.
+    pub(super) reservation: Option<Reservation>,
 }
 
 impl Fetch {
@@ -89,7 +98,18 @@ impl Replica {
             leading.leader.early_pulls.insert(from);
             return;
         }
-        if let Some(mut leading) = self.leading()
+        if let Some(bytes) = cursor.as_deref().and_then(declined_bytes) {
+            if let Some(mut leading) = self.leading()
+                && leading.leader.peers.get(&from.node).is_some_and(|peer| peer.name == from)
+            {
+                leading.on_copy_declined(from.node, bytes);
+                leading.note_snapshot_request(from.node, cx);
+            }
+            // The read of this cursor unpins an open snapshot.
+            if snapshot == NO_SNAPSHOT {
+                return;
+            }
+        } else if let Some(mut leading) = self.leading()
             && let Some(peer) = leading.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from)
         {
             if (FeatureLevel::FIRST..level).contains(&peer.level) {
@@ -179,6 +199,7 @@ impl Replica {
     fn install(&mut self, report: ApplyReport, durable: bool, cx: &mut Context<'_>) {
         self.state.fetch = None;
         self.state.awaits = None;
+        cx.copy_space.on_installed(self.state.name.group);
         // Compare the snapshot with the applied slot, not the decided slot. A replica whose state machine is stalled
         // needs the snapshot even if its log has caught up.
         if self.state.report.is_some() && report.applied <= self.state.applied {
@@ -244,7 +265,7 @@ impl ReplicaState {
         // After a restart, fetch no snapshot until the log is replayed. During the replay, another replica on this node
         // may need this group's data to repeat a split or a range transfer. Installing a snapshot would discard that
         // data.
-        if self.awaits_replay(cx).or_bug(Bug::FetchesBeforeReplay, || false) || cx.now.instant < self.fetch_at {
+        if self.awaits_space(cx) || self.awaits_replay(cx).or_bug(Bug::FetchesBeforeReplay, || false) {
             return;
         }
         self.fetch = Some(Fetch {
@@ -257,6 +278,7 @@ impl ReplicaState {
             deadline: cx.now.instant,
             attempts: 0,
             ballot: self.promised,
+            reservation: None,
         });
         self.pull(cx);
     }
@@ -278,7 +300,7 @@ impl ReplicaState {
 
     /// Retries a chunk request after a timeout, and abandons the transfer after several attempts. The next `Truncated`
     /// message starts a new transfer.
-    pub(crate) fn tick_fetch(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn tick_fetch(&mut self, leader: Option<ReplicaName>, cx: &mut Context<'_>) {
         let Some(fetch) = &mut self.fetch else { return };
         if cx.now.instant < fetch.deadline {
             return;
@@ -288,7 +310,7 @@ impl ReplicaState {
             return;
         }
         fetch.attempts += 1;
-        if fetch.attempts > 4 {
+        if fetch.attempts > if leader == Some(fetch.from) { MAX_LEADER_RETRIES } else { MAX_RETRIES } {
             self.fetch = None;
         } else {
             self.pull(cx);
@@ -417,6 +439,10 @@ impl ReplicaState {
             self.fetch = None;
             return;
         }
+        if !self.admits_chunk(from, &piece, cx) {
+            return;
+        }
+        let Some(fetch) = &mut self.fetch else { return };
         fetch.snapshot = piece.snapshot;
         fetch.is_complete = piece.after.is_none();
         fetch.cursor = piece.after;
@@ -457,14 +483,21 @@ impl ReplicaState {
             return;
         }
         if cursor.is_none() {
+            let (from, reservation) = (fetch.from, fetch.reservation);
             self.fetch = None;
             if cx.disk_space < DiskSpace::Enough {
                 // An immediate retry would only fill the disk again.
                 self.fetch_at = cx.now.instant.after(cx.config.snapshot_timeout);
             }
+            if let Some(reservation) = reservation.filter(|_| awaits.is_none()) {
+                self.on_chunk_rejected(reservation, (from, snapshot), cx);
+            }
             return;
         }
         fetch.storing = false;
+        if let Some(rebuild) = &mut self.rebuild {
+            rebuild.advanced_at = cx.now.instant;
+        }
         self.store_ready(cx);
     }
 }

@@ -30,9 +30,11 @@ pub(crate) struct Accepted {
 }
 
 impl Replica {
-    /// Sends old entries that were read from the disk to a lagging member.
+    /// Sends old entries that were read from the disk to a lagging member, or applies them.
     pub(crate) fn on_log_read(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
-        if let Some(mut leading) = self.leading() {
+        if to == self.state.name {
+            self.on_backlog_read(first, entries, cx);
+        } else if let Some(mut leading) = self.leading() {
             leading.stream_read_entries(to, first, entries, cx);
         } else if !entries.is_empty() {
             // A replica that does not lead reads its log only to answer a catch-up request.

@@ -351,6 +351,14 @@ impl Leading<'_> {
         }
     }
 
+    /// Records that a member has no disk space for a copy of `bytes` bytes.
+    pub(crate) fn on_copy_declined(&mut self, node: NodeId, bytes: u64) {
+        self.on_replica_rejected(node);
+        if let Some(change) = self.leader.change.as_mut().filter(|change| change.rejected_by == Some(node)) {
+            change.lacks_space = Some((node, bytes));
+        }
+    }
+
     /// Abandons the change because `node` has refused to host a replica of this group. The new learners are removed;
     /// otherwise the node would create an unwanted replica as soon as it has capacity.
     fn roll_back_change(
@@ -369,9 +377,11 @@ impl Leading<'_> {
             self.propose_configuration(&with_voters(configuration, &[], &learners), cx);
         }
         let why = if is_old {
-            "runs a release that is too old for this group"
+            "runs a release that is too old for this group".to_owned()
+        } else if let Some((_, bytes)) = change.lacks_space.filter(|(full, _)| *full == node) {
+            format!("has no disk space for a copy of about {} MiB", bytes.div_ceil(1 << 20))
         } else {
-            "accepts no more replicas at the moment"
+            "accepts no more replicas at the moment".to_owned()
         };
         given_up(format!("node {node} {why}; the new learners are being removed"))
     }

@@ -7,7 +7,7 @@ use super::state::{Run, State};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_core::codec::Decode;
-use scatter_core::durable::Write;
+use scatter_core::durable::{RecoveredReplica, Write};
 use scatter_core::entry::Entry;
 use scatter_core::types::{Ballot, GroupId, Slot};
 use std::sync::Arc;
@@ -48,19 +48,28 @@ impl LogReader {
     }
 
     /// Reads the entries that `group` needs at startup, given that `applied` is its last applied slot. See
-    /// [`scatter_core::durable::RecoveredReplica::entries`].
+    /// [`RecoveredReplica::entries`].
     pub fn unapplied(&self, group: GroupId, applied: Slot) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
-        let runs: Vec<(Run, Arc<SegmentFile>)> = {
-            let state = self.state.lock();
-            let Some(replica) = state.replicas.get(&group) else { return Ok(Vec::new()) };
-            let file = |run: Run| Some((run, state.segments.get(&run.segment)?.file.clone()));
-            replica.unapplied(applied).filter_map(file).collect()
-        };
         let mut found = Vec::new();
-        for entries in read_runs(&runs) {
+        for entries in read_runs(&self.unapplied_runs(group, applied)) {
             found.extend(entries?);
         }
         Ok(found)
+    }
+
+    /// Like [`Self::unapplied`], but streams the entries into [`RecoveredReplica::load_entries`].
+    pub fn load(&self, replica: &mut RecoveredReplica, applied: Slot, budget: &mut usize) -> Result<(), LogError> {
+        let (runs, mut result) = (self.unapplied_runs(replica.replica.group, applied), Ok(()));
+        let entries = read_runs(&runs).map_while(|entries| entries.map_err(|error| result = Err(error)).ok());
+        replica.load_entries(entries.flatten(), applied, budget);
+        result
+    }
+
+    fn unapplied_runs(&self, group: GroupId, applied: Slot) -> Vec<(Run, Arc<SegmentFile>)> {
+        let state = self.state.lock();
+        let Some(replica) = state.replicas.get(&group) else { return Vec::new() };
+        let file = |run: Run| Some((run, state.segments.get(&run.segment)?.file.clone()));
+        replica.unapplied(applied).filter_map(file).collect()
     }
 
     /// Returns the slot through which `group` must be truncated to keep at most `bytes`, or `None` if it already fits.

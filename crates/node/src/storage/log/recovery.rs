@@ -15,6 +15,7 @@ use bytes::Bytes;
 use rand::RngCore;
 use scatter_core::codec::Decode;
 use scatter_core::durable::{Recovered, RecoveredReplica, Write};
+use scatter_core::types::Slot;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -350,6 +351,7 @@ fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Re
 /// Converts the log state to the core's recovery input, without entries.
 fn collect(state: &State) -> Recovered {
     let replica = |replica: &Replica| RecoveredReplica {
+        omitted_through: Slot(0),
         inviter: replica.inviter,
         replica: replica.name,
         hard_state: replica.hard,
