@@ -2,7 +2,7 @@
 # Checks the build dependencies, and installs missing ones from Debian.
 #
 #   scripts/deps.sh         for building: cargo, a C++ compiler, libclang, flock
-#   scripts/deps.sh test    curl, zstd, jq and ps as well, if they can be installed without a password
+#   scripts/deps.sh test    curl, zstd, jq, ps and mkfs.btrfs as well, if they can be installed without a password
 #   scripts/deps.sh lint    rustfmt, clippy and shellcheck as well
 #
 #   CXX             the C++ compiler (default: c++)
@@ -93,6 +93,8 @@ check_test() {
     local program missing=()
     for program in curl zstd jq; do command -v $program >/dev/null || missing+=("$program"); done
     command -v ps >/dev/null || missing+=(procps)
+    # Only root can mount a file system.
+    [ "$(id -u)" != 0 ] || command -v mkfs.btrfs >/dev/null || missing+=(btrfs-progs)
     [ ${#missing[@]} != 0 ] || return 0
     if { [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null; } && (install_packages "${missing[@]}"); then return; fi
     [ -z "${SCATTER_RUN_ALL:-}" ] || fail "missing: ${missing[*]}"

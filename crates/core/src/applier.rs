@@ -22,6 +22,7 @@ mod queue;
 mod removal;
 mod reshape;
 mod sinks;
+mod sole_member;
 mod sources;
 mod tasks;
 

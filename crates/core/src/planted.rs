@@ -808,6 +808,12 @@ bugs! {
     QuarantinedKeepsLeading => "quarantined-keeps-leading",
     /// An entry that needs a damaged record blocks all groups of the node.
     DamageBlocksApplier => "damage-blocks-applier",
+    /// A damaged sole member skips an entry that may have been acknowledged before a restart.
+    ReplayedEntrySkipped => "replayed-entry-skipped",
+    /// A damaged sole member applies later entries before a skipped entry is durable.
+    SkipNotFlushed => "skip-not-flushed",
+    /// A salvage exports a key that an unapplied entry writes.
+    SalvageIgnoresLog => "salvage-ignores-log",
     /// A degraded node does not transfer its leaderships.
     DegradedKeepsLeading => "degraded-keeps-leading",
     /// Leader balancing returns leaderships to a degraded node.

@@ -18,6 +18,7 @@ mod outdated_survivor;
 mod read_steps;
 mod reshaping;
 mod snapshots;
+mod sole_member;
 mod state_machine;
 mod store_fails_once;
 mod toy_ring;

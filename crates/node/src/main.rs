@@ -3,6 +3,7 @@
 mod allocator;
 mod old_glibc;
 mod revive_command;
+mod salvage_command;
 mod startup_http;
 
 use scatter_api::{Api, ApiMetrics, openapi};
@@ -43,7 +44,8 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 const PROGRAM: Program = Program {
     name: "scatter-node",
     about: "Scatter storage node: hosts replicas and serves the HTTP data API. \
-            `scatter-node revive --help` explains how to bring back set-aside data",
+            `scatter-node revive --help` explains how to bring back set-aside data, and \
+            `scatter-node salvage --help` how to export damaged data",
     version: env!("CARGO_PKG_VERSION"),
     flags: &[
         Flag { name: "data-dir", key: "node.data_dir", help: "Data directory" },
@@ -65,6 +67,9 @@ const COMMIT: Option<&str> =
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|first| first == "revive") {
         return revive_command::run(&Vec::from_iter(std::env::args_os().skip(2)));
+    }
+    if std::env::args_os().nth(1).is_some_and(|first| first == "salvage") {
+        return salvage_command::run(&Vec::from_iter(std::env::args_os().skip(2)));
     }
     process::run(PROGRAM, COMMIT, run)
 }

@@ -154,7 +154,7 @@ async fn examine(
     } else {
         check_readiness(statuses, findings);
     }
-    replicas::check(statuses, findings);
+    replicas::check(groups, statuses, findings);
     disk_copies::check(statuses, findings);
     links::check(&health, findings);
     links::check_gateway(connections, findings).await;

@@ -27,6 +27,8 @@ pub(super) struct Quarantines {
     reported: BTreeSet<GroupId>,
     /// The group whose entry or scan has failed in the current call.
     pub(super) failed: Option<GroupId>,
+    /// True if a [sole member](super::sole_member) has skipped an entry since the last flush.
+    pub(super) has_unflushed_skip: bool,
 }
 
 impl Quarantines {

@@ -129,6 +129,7 @@ impl<S: Store> Applier<S> {
 
     /// Applies a group's queued entries until an entry has to wait for another state machine.
     fn run_queue(&mut self, group: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
+        self.flush_skip()?;
         let recent_keys = self.limits.recent_keys_among(self.machines.len());
         loop {
             let (Some(queue), Some(machine)) = (self.queues.get_mut(&group), self.machines.get_mut(&group)) else {
@@ -154,9 +155,14 @@ impl<S: Store> Applier<S> {
                 // A cut command ends the store batch, so that a view pinned for it contains no later entry.
                 let cut = run.iter().position(|(_, entry)| entry.cut_command().is_some());
                 machine.set_recent_keys(recent_keys);
-                let result =
-                    machine.apply(cut.or_bug(Bug::ViewAfterLaterEntries, || None).map_or(run, |at| &run[..=at]))?;
-                self.report_outcomes(group, result.outcomes, output);
+                let run = cut.or_bug(Bug::ViewAfterLaterEntries, || None).map_or(run, |at| &run[..=at]);
+                match machine.apply(run) {
+                    Err(StoreError::Damaged) if machine.state().has_one_member() => {
+                        let entries = run.iter().map(|it| (it.clone(), queue.waiting.contains_key(&it.0))).collect();
+                        self.apply_around_damage(group, entries, output)?;
+                    }
+                    result => self.report_outcomes(group, result?.outcomes, output),
+                }
                 continue;
             }
             let Some((slot, entry)) = queue.entries.front().cloned() else { return Ok(()) };

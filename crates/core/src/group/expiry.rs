@@ -18,6 +18,7 @@ use super::Expiry;
 use super::apply::ApplyContext;
 use super::idempotency;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
+use super::read_set::of_expiry;
 use super::release;
 use super::state_machine::StateMachine;
 use super::tablets::Location;
@@ -25,7 +26,7 @@ use crate::codec::Decode;
 use crate::ops::Pending;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
-use crate::store::{Batch, Store, StoreError, Visit};
+use crate::store::{Batch, Store, StoreError, Visit, check_lost};
 use crate::time::LogTime;
 use crate::types::Version;
 use crate::watch::DeleteCause;
@@ -121,6 +122,12 @@ impl<S: Store> StateMachine<S> {
             return Ok(Vec::new());
         }
         let scan = self.scan_deadlines(log_time, limit)?;
+        // A sole voter would halt at a damaged record, so it reads the records first. The next scan skips lost ones.
+        let mut records = scan.due.iter().filter_map(|expiry| of_expiry(self.tablets(), expiry));
+        if self.is_sole_voter() && records.any(|at| self.store().inspect(&at, &mut |_| {}) == Err(StoreError::Damaged))
+        {
+            return Ok(Vec::new());
+        }
         if scan.due.is_empty() && limit > 0 {
             self.set_next_expiry(scan.next);
             if scan.next.is_some_and(|next| next > log_time) {
@@ -137,6 +144,10 @@ impl<S: Store> StateMachine<S> {
             }
         }
         Ok(scan.due)
+    }
+
+    pub(super) fn is_sole_voter(&self) -> bool {
+        self.state().configuration.voters().all(|voter| voter.node == self.name().node)
     }
 
     /// Sets `next_expiry` to the earliest deadline. If the scan has to skip too many index entries of other ranges,
@@ -186,6 +197,11 @@ impl<S: Store> StateMachine<S> {
             return Ok(());
         }
         let sealed = self.state().pending.as_ref().and_then(Pending::sealed);
+        let lost = if self.is_sole_voter() { self.store().lost_spans() } else { Vec::new() };
+        let is_lost = |expiry: &Expiry| {
+            !lost.is_empty()
+                && of_expiry(self.tablets(), expiry).is_some_and(|at| check_lost(&lost, &at, &at, true).is_err())
+        };
         let (mut foreign, mut last, mut failed) = (0, LogTime(0), false);
         self.store().scan(&start, &end, &mut |key, _| {
             let Some((stored, position, expiry)) = parse(space, &key[KEYSPACE_PREFIX..]) else {
@@ -198,7 +214,7 @@ impl<S: Store> StateMachine<S> {
             let is_locked =
                 is_locked.or_bug(Bug::LockedKeyExpires, || false).or_bug(Bug::LockedExpiryRepeated, || false);
             let is_held = here && (is_locked || sealed.is_some_and(|sealed| sealed.contains(&position)));
-            let own = here && !is_held;
+            let own = here && !is_held && !is_lost(&expiry);
             let full = if own { scan.due.len() >= limit } else { foreign >= MAX_SKIPPED && deadline > last };
             if deadline > until || full {
                 scan.next = scan.next.into_iter().chain([deadline]).min();

@@ -1,9 +1,11 @@
 //! Relates the [lost spans](crate::store::Store::lost_spans) of a store to the replicas whose data they cover.
 
-use super::layout::{self, Keyspace};
+use super::layout::{self, KEYSPACE_PREFIX, Keyspace};
+use super::read_set::of_command;
 use super::release::references;
-use super::{Piece, StoreSpan};
-use crate::store::{Read, StoreError};
+use super::{GroupState, Piece, StoreSpan, TabletMap};
+use crate::store::{Read, StoreError, check_lost};
+use bytes::Bytes;
 
 /// Returns true if `span` lies within the tablets. Other keys hold the metadata that says which replicas exist.
 #[must_use]
@@ -29,4 +31,25 @@ pub(crate) fn touches(span: &StoreSpan, pieces: &[Piece]) -> bool {
         });
         records.chain(indexes).any(overlaps)
     })
+}
+
+/// Returns true if applying an encoded command may need a record in one of the `lost` spans.
+#[must_use]
+pub fn needs_lost_record(lost: &[StoreSpan], tablets: &TabletMap, command: &Bytes) -> bool {
+    // A new idempotency record evicts the oldest one, which is found in an index.
+    let has_lost_index = |Piece { tablet, .. }: &Piece| {
+        let space = Keyspace::IdempotencyDeadlines;
+        check_lost(lost, &layout::data_key(*tablet, space, &[]), &layout::keyspace_end(*tablet, space), false).is_err()
+    };
+    of_command(tablets, command).iter().any(|lookup| {
+        check_lost(lost, &lookup.key, &lookup.key, true).is_err()
+            || lookup.key[KEYSPACE_PREFIX - 1] == Keyspace::Idempotency as u8 && tablets.0.iter().any(has_lost_index)
+    })
+}
+
+impl GroupState {
+    /// Returns true if only one replica applies the next entry, so that its result need not agree with another's.
+    pub(crate) fn has_one_member(&self) -> bool {
+        self.configuration.members.len() == 1
+    }
 }

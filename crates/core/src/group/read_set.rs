@@ -1,6 +1,7 @@
 //! Predicts the store keys that applying an entry will look up, so that the I/O layer can read them in advance.
 //!
-//! The prediction is only a hint. A missing key or an outdated tablet map delays the applier, but changes no result.
+//! For the applier, the prediction is only a hint. A [salvage](super::StateMachine::salvage) relies on it to include
+//! every key that an entry can change, unless a transaction has locked that key.
 
 use super::layout::{self, Keyspace};
 use super::{Expiry, TabletMap, idempotency, kv, value};
@@ -47,6 +48,20 @@ pub fn read_set<'a>(tablets: &TabletMap, entries: impl IntoIterator<Item = &'a E
         }
     }
     set.lookups
+}
+
+/// Like [`read_set`], for one encoded command.
+pub(super) fn of_command(tablets: &TabletMap, command: &Bytes) -> Vec<Lookup> {
+    let mut set = ReadSet { tablets, lookups: Vec::new() };
+    set.command(command.clone());
+    set.lookups
+}
+
+/// Returns the store key of the record that an expiry deletes. Sessions are in memory.
+pub(super) fn of_expiry(tablets: &TabletMap, expiry: &Expiry) -> Option<Vec<u8>> {
+    let mut set = ReadSet { tablets, lookups: Vec::new() };
+    set.expiry(expiry.clone());
+    set.lookups.pop().map(|lookup| lookup.key)
 }
 
 struct ReadSet<'a> {

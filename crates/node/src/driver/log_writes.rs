@@ -10,6 +10,10 @@ use scatter_core::Input;
 use scatter_core::durable::Write;
 use scatter_core::entry::DiskSpace;
 use scatter_core::types::WriteId;
+use std::time::Duration;
+
+/// An I/O error explains rejected writes for this long.
+const IO_ERROR_TIME: Duration = Duration::from_secs(60);
 
 impl Driver {
     /// Submits the waiting batches to the log thread in order, until that thread's queue is full.
@@ -117,6 +121,15 @@ impl Driver {
     pub(super) fn disk_space(&self) -> DiskSpace {
         let lag = if self.is_backlogged { DiskSpace::Removals } else { DiskSpace::Enough };
         self.log_space.min(self.store_space).min(lag)
+    }
+
+    /// Returns true if the node rejects writes although it has space, because its data store meets I/O errors.
+    pub(super) fn is_blocked_by_io_errors(&self) -> bool {
+        let store = &self.serving.store;
+        self.disk_space() < DiskSpace::Enough
+            && self.log_space == DiskSpace::Enough
+            && self.store_space != DiskSpace::Removals
+            && store.failed_to_read(IO_ERROR_TIME)
     }
 
     /// Rejects client writes while the apply backlog or the log backlog is over its limit. Both backlogs are held in

@@ -6,8 +6,11 @@ use crate::admin_plans;
 use crate::apply::Job;
 use crate::events::{Event, Waiter};
 use crate::request_trace::Step;
+use bytes::Bytes;
 use scatter_core::Input;
 use scatter_core::effects::{Refused, Reply};
+use scatter_core::group::needs_lost_record;
+use scatter_core::store::{Store as _, StoreError};
 use scatter_core::types::{GroupId, RequestId};
 use scatter_wire::{Refusal, ReplyBody};
 
@@ -26,6 +29,10 @@ impl Driver {
                 if waiter.is_expired() && Input::may_withdraw(&command) {
                     self.serving.counts.on_failed(&Reply::Refused(Refused::Overloaded));
                     return waiter.answer(ReplyBody::refused(Refusal::Deadline));
+                }
+                if self.cannot_apply(group, &command) {
+                    let text = StoreError::Damaged.to_string();
+                    return waiter.answer(ReplyBody::refused(Refusal::Unavailable { text }));
                 }
                 let is_traced = waiter.is_traced();
                 let request = self.register_request(PendingRequest::Write(waiter, group));
@@ -104,6 +111,16 @@ impl Driver {
         }
     }
 
+    /// Returns true if the group's only voter has lost a record that the command needs.
+    fn cannot_apply(&self, group: GroupId, command: &Bytes) -> bool {
+        let store = &self.serving.store;
+        store.has_lost_spans()
+            && self.serving.group(group).is_some_and(|replica| {
+                replica.configuration.voters().count() == 1
+                    && needs_lost_record(&store.lost_spans(), &replica.tablets, command)
+            })
+    }
+
     pub(super) fn register_request(&mut self, pending: PendingRequest) -> RequestId {
         self.next_request += 1;
         let request = RequestId(self.next_request);
@@ -176,6 +193,9 @@ impl Driver {
             Refused::NotLeader { leader: Some(_) } => Refusal::NotLeader,
             Refused::NotLeader { leader: None } => Refusal::NoLeader,
             Refused::Overloaded => Refusal::Overloaded,
+            Refused::DiskFull if self.is_blocked_by_io_errors() => {
+                Refusal::Unavailable { text: "its disk reports I/O errors".to_owned() }
+            }
             Refused::DiskFull => Refusal::DiskFull,
             Refused::Invalid(text) => Refusal::Conflict { text },
             Refused::GivenUp(text) => Refusal::Unavailable { text },

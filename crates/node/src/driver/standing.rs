@@ -38,7 +38,12 @@ impl DiskFinding {
     }
 
     fn of_failure(node: NodeId) -> Self {
-        let text = format!("node {node} drains, because it can neither read nor repair a part of its data store");
+        let text = format!("node {node} drains, because its disk keeps failing or has damage that it cannot repair");
+        Self { kind: Self::KINDS[3], node: node.to_string(), text }
+    }
+
+    fn of_io_errors(node: NodeId) -> Self {
+        let text = format!("node {node} rejects writes, because its disk reports I/O errors");
         Self { kind: Self::KINDS[3], node: node.to_string(), text }
     }
 
@@ -95,6 +100,7 @@ impl Driver {
         }
         findings.extend(self.is_disk_failing.then(|| DiskFinding::of_failure(self.node.id())));
         findings.extend(self.shortage_finding());
+        findings.extend(self.is_blocked_by_io_errors().then(|| DiskFinding::of_io_errors(self.node.id())));
         let known = &self.serving.view.load().disk_findings;
         for finding in findings.iter().filter(|finding| !known.contains(finding)) {
             tracing::warn!(kind = finding.kind, "{}", finding.text);

@@ -110,7 +110,7 @@ impl Driver {
             stalled_voters: self.stalls.update(self.node.voters_behind(), crate::clock::instant()),
             lifetimes: self.update_lifetimes(),
             degraded: self.gossip.as_ref().and_then(GossipState::degraded),
-            disk_full: self.disk_space() < DiskSpace::Enough,
+            disk_full: self.disk_space() < DiskSpace::Enough && !self.is_blocked_by_io_errors(),
             leader_changes: self.leader_changes,
             log_held: self.backpressure.total(),
             far_links: self.far_links(),

@@ -36,7 +36,7 @@ mod view;
 mod view_scans;
 mod write_throttle;
 
-pub(crate) use corruption::scrubbing;
+pub use corruption::scrubbing;
 pub use disk_waits::ReadWaits;
 pub(crate) use failed_reads::is_unreadable;
 pub use format::{check_format, is_unsupported_format, too_new};

@@ -104,9 +104,15 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl check {group}",
     ),
     (
+        "only_copy_damaged",
+        "No member can rebuild it. Requests that need the lost keys fail, and the group can gain no member.",
+        "Restore a backup, or export the intact keys with `scatter-node salvage`. See the runbook \"Replicas differ\":",
+        "scatterctl groups {group}",
+    ),
+    (
         "replica_damaged",
         "The group has one good copy less until the replica is rebuilt, which needs a member without damage.",
-        "Start any stopped member, and test the node's disk. If this stays, follow the runbook \"Replicas differ\":",
+        "Test the disk, and start the other members, if any. If this stays, follow the runbook \"Replicas differ\":",
         "scatterctl groups {group}",
     ),
     (

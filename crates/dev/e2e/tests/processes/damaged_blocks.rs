@@ -1,11 +1,13 @@
 //! Flipped bits in table files that several groups share.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries, text};
 use scatter_e2e::operator::Operator;
-use scatter_e2e::{http, small_disk, wait};
-use serde_json::json;
+use scatter_e2e::{http, programs, small_disk, wait};
+use serde_json::{Value, json};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 
 /// The key prefixes of the three groups.
 const PREFIXES: [&str; 3] = ["d/a", "d/b", "d/c"];
@@ -267,20 +269,40 @@ fn a_sole_voter_keeps_what_it_has() {
     let mut ring = Ring::start(1);
     let [(_, lost)] = ring.damage([(0, 1)]);
     wait::until_true("the damage is found", || {
-        assert_ne!(ring.read_locally(0, lost), Some(value(lost)));
+        assert!(!http::put(ring.cluster.nodes[0].http, &key(lost), b"new").is_ok_and(|reply| reply.status < 500));
         ring.cluster.nodes[0].output().contains(FOUND)
     });
+    wait::until_true("the next write is refused", || {
+        let reply = http::put(ring.cluster.nodes[0].http, &key(lost), b"new");
+        reply.is_ok_and(|reply| reply.is_not_applied() && reply.text().contains("damaged block"))
+    });
+    assert_eq!(ring.read_locally(0, lost), None);
     ring.restart(0);
     let address = ring.cluster.nodes[0].http;
     assert_eq!(ring.cluster.nodes[0].id(), ring.ids[0]);
-    wait::until_true("doctor reports the damage", || ring.doctor().contains("has a damaged block"));
+    wait::until_true("doctor reports the damage", || {
+        let report = ring.doctor();
+        report.contains("has a damaged block") && report.contains("salvage")
+    });
     for number in (0..3 * KEYS_PER_GROUP).filter(|number| number.abs_diff(lost) > 1) {
         assert!(get_with_retries(address, &key(number)) == Some(value(number)), "key {number}");
     }
     put_with_retries(address, &key(lost + 5), b"new");
 
-    // The operator accepts the loss.
     assert!(ring.cluster.nodes[0].terminate().success());
+    let mut salvage = Command::new(programs::path("scatter-node"));
+    let salvaged = salvage.arg("salvage").arg(&ring.cluster.nodes[0].data).output().expect("it runs");
+    assert!(salvaged.status.success(), "{}", String::from_utf8_lossy(&salvaged.stderr));
+    let expected = (0..3 * KEYS_PER_GROUP).filter(|number| *number != lost).map(|number| match key(number) {
+        key if number == lost + 5 => json!({ "key": key, "value": "new", "ttl_ms": null }),
+        key => json!({ "key": key, "value_base64": BASE64_STANDARD.encode(value(number)), "ttl_ms": null }),
+    });
+    let lines = serde_json::Deserializer::from_slice(&salvaged.stdout).into_iter::<Value>();
+    let mut lines = Vec::from_iter(lines.map(|line| line.expect("JSON")));
+    lines.sort_by_key(|line| text(&line["key"]));
+    assert!(lines.into_iter().eq(expected), "{}", String::from_utf8_lossy(&salvaged.stderr));
+
+    // The operator accepts the loss.
     std::fs::remove_dir_all(ring.cluster.nodes[0].data.join("store/damaged-blocks")).expect("removed");
     ring.cluster.nodes[0].start();
     assert_eq!(get_with_retries(address, &key(lost)), None);

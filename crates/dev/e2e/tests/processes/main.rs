@@ -57,6 +57,7 @@ mod transactions;
 mod tutorial;
 mod two_clusters;
 mod txn_client;
+mod unreadable_pages;
 mod volumes;
 mod waiting;
 mod watches;

@@ -18,7 +18,7 @@ thread_local! {
 
 /// Runs reads whose corruption errors make the node drain, and do not mark the store. All members of a group scrub at
 /// the same time, so they could otherwise all discard their stores at once.
-pub(crate) fn scrubbing<T>(read: impl FnOnce() -> T) -> T {
+pub fn scrubbing<T>(read: impl FnOnce() -> T) -> T {
     IS_SCRUBBING.set(true);
     let result = read();
     IS_SCRUBBING.set(false);

@@ -1,0 +1,132 @@
+//! A group's only member has lost the record of one key.
+
+use bytes::Bytes;
+use scatter_core::applier::Applier;
+use scatter_core::codec::Encode;
+use scatter_core::command::{Command, CommandOutcome, Condition, Operation, Outcome, Write};
+use scatter_core::effects::{ApplierTask, Apply};
+use scatter_core::entry::{Entry, EntryClock, EntryKind};
+use scatter_core::group::{
+    Configuration, Expiry, GroupState, Limits, Lookup, Member, Role, StateMachine, needs_lost_record,
+};
+use scatter_core::ring::Key;
+use scatter_core::store::map::MapStore;
+use scatter_core::store::{Store, StoreError};
+use scatter_core::time::{Instant, LogTime};
+use scatter_core::types::{
+    ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot,
+};
+use std::time::Duration;
+
+const GROUP: GroupId = GroupId(1);
+
+fn key(name: &str) -> Key {
+    Key::new(format!("d/{name}")).unwrap()
+}
+
+fn command(operation: Operation) -> Bytes {
+    Command { lane: None, idempotency: None, operation }.to_bytes()
+}
+
+/// The TTL keeps the store from answering with a summary of the record.
+fn put(name: &str, value: &'static str) -> Bytes {
+    command(Operation::Put { key: key(name), value: value.into(), ttl_ms: Some(1), condition: Condition::Always })
+}
+
+/// Writes `a` and the lost key.
+fn batch() -> Bytes {
+    let writes = ["a", "lost"].map(|name| Write::Put { key: key(name), value: "batch".into(), ttl_ms: None });
+    command(Operation::Batch { conditions: Vec::new(), writes: writes.into() })
+}
+
+fn entry(command: &Bytes) -> Entry {
+    Entry { kind: EntryKind::Commands, clock: EntryClock::default(), body: vec![command.clone()].to_bytes() }
+}
+
+fn open(store: &MapStore) -> Applier<MapStore> {
+    Applier::open(store.clone(), Limits::default(), &Default::default(), 1, Duration::from_secs(1)).unwrap()
+}
+
+/// Applies one entry per command, and returns the replies.
+fn apply(applier: &mut Applier<MapStore>, commands: &[Bytes], is_awaited: bool) -> Vec<Option<CommandOutcome>> {
+    let slots = (applier.state(GROUP).unwrap().applied.0 + 1..).map(Slot);
+    let entries = Vec::from_iter(slots.zip(commands.iter().map(entry)));
+    let waiting = entries.iter().filter(|_| is_awaited).map(|(slot, _)| (*slot, vec![RequestId(slot.0)])).collect();
+    let output = applier.apply(&Apply { group: GROUP, entries, waiting }).unwrap();
+    output.outcomes.into_iter().map(|answered| answered.outcome).collect()
+}
+
+fn value(applier: &Applier<MapStore>, name: &str) -> Result<Bytes, StoreError> {
+    applier.read_with_attributes(GROUP, &key(name)).map(|(found, _)| found.unwrap().value)
+}
+
+fn damaged(roles: &[Role]) -> (MapStore, Applier<MapStore>) {
+    let (store, incarnation) = (MapStore::new(), Incarnation(1));
+    let member =
+        |(node, role): (u64, &Role)| Member { node: NodeId(node), incarnation, role: *role, address: String::new() };
+    let configuration =
+        Configuration { version: ConfigurationVersion(1), members: (1..).zip(roles).map(member).collect() };
+    let state = Box::new(GroupState::genesis(ClusterId(1), GROUP, configuration, LogTime(1)));
+    let (mut applier, replica) = (open(&store), ReplicaName { group: GROUP, node: NodeId(1), incarnation });
+    applier.execute(&ApplierTask::Create { replica, state }, Instant(1)).unwrap();
+    apply(&mut applier, &["a", "b", "lost", "z"].map(|name| put(name, "old")), false);
+    store.flush().unwrap();
+    let at = Lookup::of_key(applier.tablets(GROUP).unwrap(), &key("lost"), false).unwrap().key;
+    store.lose((at.clone(), [at, vec![0]].concat()));
+    (store.clone(), open(&store))
+}
+
+#[test]
+fn only_commands_that_need_the_record_are_refused() {
+    let (store, applier) = damaged(&[Role::Voter]);
+    let is_refused = |it: Bytes| needs_lost_record(&store.lost_spans(), applier.tablets(GROUP).unwrap(), &it);
+    assert_eq!([put("lost", "new"), batch(), put("a", "new")].map(is_refused), [true, true, false]);
+}
+
+#[test]
+fn a_put_of_the_lost_key_changes_nothing_even_in_a_replay() {
+    let (_, mut applier) = damaged(&[Role::Voter]);
+    let revision = applier.state(GROUP).unwrap().revision;
+    apply(&mut applier, &[put("lost", "new"), put("a", "new")], false);
+    assert_eq!(applier.state(GROUP).unwrap().revision.0, revision.0 + 2, "later writes keep their versions");
+    assert_eq!(apply(&mut applier, &[put("lost", "new")], true), [Some(Outcome::Unknown.into())]);
+    assert_eq!([value(&applier, "a"), value(&applier, "lost")], [Ok("new".into()), Err(StoreError::Damaged)]);
+    assert!(!applier.is_quarantined(GROUP));
+}
+
+#[test]
+fn an_awaited_entry_is_skipped_durably() {
+    let (store, mut applier) = damaged(&[Role::Voter]);
+    let replies = apply(&mut applier, &[put("b", "new"), batch(), put("z", "new")], true);
+    assert!(matches!(replies[..], [Some(_), None, Some(_)]) && !applier.is_quarantined(GROUP), "{replies:?}");
+    assert_eq!(["a", "b", "z"].map(|name| value(&applier, name).unwrap()), ["old", "new", "new"]);
+    store.crash(0);
+    assert_eq!(open(&store).state(GROUP).unwrap().applied.next(), applier.state(GROUP).unwrap().applied);
+}
+
+#[test]
+fn a_replayed_batch_halts_and_its_keys_are_not_salvaged() {
+    let (_, mut applier) = damaged(&[Role::Voter]);
+    apply(&mut applier, &[batch()], false);
+    assert!(applier.is_quarantined(GROUP));
+    let mut keys = Vec::new();
+    let left_out = applier.machine(GROUP).unwrap().salvage(&[entry(&batch())], &mut |key, _| keys.push(key.clone()));
+    assert_eq!((left_out, keys), (Ok(1), vec![key("b"), key("z")]));
+}
+
+#[test]
+fn nothing_is_skipped_if_another_member_applies_the_log() {
+    for (role, command) in [(Role::Voter, batch()), (Role::Learner, batch()), (Role::Learner, put("lost", "new"))] {
+        let (_, mut applier) = damaged(&[Role::Voter, role]);
+        assert!(apply(&mut applier, &[command], true).is_empty() && applier.is_quarantined(GROUP));
+        assert_eq!(applier.machine(GROUP).unwrap().salvage(&[], &mut |_, _| {}).is_err(), role == Role::Voter);
+    }
+}
+
+#[test]
+fn only_readable_keys_expire() {
+    let mut machine = StateMachine::open(damaged(&[Role::Voter]).0, GROUP).unwrap().unwrap();
+    let due = machine.expired_at(LogTime(1 << 40), 10).unwrap();
+    let is_readable = |it: &Expiry| matches!(it, Expiry::Key { key: due, .. } if *due != key("lost"));
+    assert!(due.len() == 3 && due.iter().all(is_readable), "{due:?}");
+}
