@@ -588,6 +588,42 @@ tests:
       - eval_time: 6m
         alertname: ScatterHeldNode
         exp_alerts: []
+  - name: "ScatterDiskFailing: one node drains, and the compactions of another keep failing"
+    interval: 15s
+    input_series:
+      - series: 'scatter_disk_findings{scatter_cluster="a", instance="node-1", kind="failing_disk"}'
+        values: '1x40'
+      - series: 'scatter_rocksdb_background_errors_total{scatter_cluster="a", instance="node-2"}'
+        values: '0+15x40'
+      - series: 'scatter_disk_full{scatter_cluster="a", instance="node-2"}'
+        values: '0x40'
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: ScatterDiskFailing
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, instance: node-1, severity: critical}
+            exp_annotations:
+              summary: "a: the disk of node-1 is failing"
+              description: Reads, flushes or compactions keep failing. The node's log names the file and the error.
+              runbook_url: "docs/runbooks.md#disk-failing"
+          - exp_labels: {scatter_cluster: a, instance: node-2, severity: critical}
+            exp_annotations:
+              summary: "a: the disk of node-2 is failing"
+              description: Reads, flushes or compactions keep failing. The node's log names the file and the error.
+              runbook_url: "docs/runbooks.md#disk-failing"
+  - name: "ScatterDiskFailing does not fire: a repaired block, and a full disk"
+    interval: 15s
+    input_series:
+      - series: 'scatter_rocksdb_background_errors_total{scatter_cluster="a", instance="node-1"}'
+        values: '0x4 3x40'
+      - series: 'scatter_rocksdb_background_errors_total{scatter_cluster="a", instance="node-2"}'
+        values: '0+15x40'
+      - series: 'scatter_disk_full{scatter_cluster="a", instance="node-2"}'
+        values: '1x40'
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: ScatterDiskFailing
+        exp_alerts: []
   - name: "ScatterStuckTransaction: an intent stays on one node"
     interval: 15s
     input_series:

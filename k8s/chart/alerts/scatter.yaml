@@ -234,6 +234,19 @@ groups:
           description: The node keeps its data, but does not vote. `scatterctl doctor` names it.
           runbook_url: docs/runbooks.md#held-node
 
+      - alert: ScatterDiskFailing
+        expr: |-
+          max by (scatter_cluster, instance) (scatter_disk_findings{kind="failing_disk"}) > 0
+          or max by (scatter_cluster, instance) (
+            rate(scatter_rocksdb_background_errors_total[2m]) unless scatter_disk_full == 1
+          ) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: the disk of {{ $labels.instance }} is failing"
+          description: Reads, flushes or compactions keep failing. The node's log names the file and the error.
+          runbook_url: docs/runbooks.md#disk-failing
+
       - alert: ScatterDiskFull
         expr: scatter_disk_full == 1
         for: 1m

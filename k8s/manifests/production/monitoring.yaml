@@ -224,6 +224,19 @@ spec:
           for: 5m
           labels:
             severity: warning
+        - alert: ScatterDiskFailing
+          annotations:
+            description: Reads, flushes or compactions keep failing. The node's log names the file and the error.
+            runbook_url: docs/runbooks.md#disk-failing
+            summary: '{{ $labels.scatter_cluster }}: the disk of {{ $labels.instance }} is failing'
+          expr: |-
+            max by (scatter_cluster, instance) (scatter_disk_findings{kind="failing_disk"}) > 0
+            or max by (scatter_cluster, instance) (
+              rate(scatter_rocksdb_background_errors_total[2m]) unless scatter_disk_full == 1
+            ) > 0
+          for: 5m
+          labels:
+            severity: critical
         - alert: ScatterDiskFull
           annotations:
             description: The node serves only reads and deletes. A group rejects writes if most of its members are full.

@@ -113,11 +113,16 @@ fn a_page_that_a_compaction_meets_costs_a_rebuild() {
 
 #[test]
 fn a_page_that_a_snapshot_meets_costs_a_rebuild() {
-    let Some(mut setup) = Setup::new(3, &[], stop_third_node) else { return };
-    // The first node truncates its log at startup, and is then the only node that can send a snapshot.
-    setup.node().set("consensus.log_retain_bytes", "65536");
-    setup.cluster.nodes[1].kill();
+    let Some(mut setup) = Setup::new(3, &[("consensus.log_retain_slots", "1")], stop_third_node) else { return };
+    // The first node truncates its log, and is then the only node that can send a snapshot.
+    setup.node().set("storage.flush_interval_ms", "1000");
     setup.start_with_bad_value();
+    setup.node().wait_ready();
+    let slot = |node: &Member, name: &str| node.status()["replicas"][0][name].as_u64();
+    let before = slot(setup.node(), "applied");
+    put_with_retries(setup.node().http, "d/x", b"");
+    wait::until_true("a flush has truncated the log", || slot(setup.node(), "flushed") > before);
+    setup.cluster.nodes[1].kill();
     setup.cluster.nodes[2].start();
     setup.node().wait_for_log(ERASED);
     setup.cluster.nodes[1].start();
