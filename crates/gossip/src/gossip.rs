@@ -127,6 +127,7 @@ impl Gossip {
         let mut nodes = NodeTable::new(identity, now);
         nodes.set_own_profile(profile);
         nodes.set_own_host(settings.host);
+        nodes.set_own_settings(settings.announced);
         let mut gossip = Self {
             swim,
             nodes,

@@ -4,7 +4,7 @@ use crate::identity::{Identity, MAX_ADDRESS_BYTES};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::codec_struct;
-use scatter_core::policy::{HostId, Usage};
+use scatter_core::policy::{self, HostId, SharedSettings, Usage};
 use scatter_core::types::{FeatureLevel, NodeId};
 
 /// The maximum length of a zone name, in bytes.
@@ -27,6 +27,8 @@ impl Flags {
     pub const DEGRADED: Self = Self(1 << 4);
     /// The node understands host reports. Release 0.2.0 rejects a datagram that contains one.
     pub const HOSTS: Self = Self(1 << 5);
+    /// The node understands settings reports. Release 0.3.0 rejects a datagram that contains one.
+    pub const SETTINGS: Self = Self(1 << 6);
 
     /// The bits from this position upwards hold the node's feature level minus `FeatureLevel::FIRST`.
     const LEVEL_BIT: u32 = 16;
@@ -220,6 +222,38 @@ impl HostReport {
         HostId(self.host)
     }
 }
+
+/// The settings of a node that its peers take into account.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Announced {
+    /// The policy settings.
+    pub policy: SharedSettings,
+    /// The bound on clock drift, in parts per million.
+    pub drift_ppm: u64,
+    /// The value of the [`HostId`] of the host's canonical name. Host reports hash the name as typed, because release
+    /// 0.3.0 compares them with its own.
+    pub canonical_host: Option<u64>,
+}
+
+codec_struct!(Announced { policy, drift_ppm, canonical_host });
+
+impl Announced {
+    /// Announces only the policy settings.
+    #[must_use]
+    pub fn new(policy: &policy::Settings) -> Self {
+        Self { policy: policy.shared(), drift_ppm: 0, canonical_host: None }
+    }
+}
+
+/// A node's settings during one boot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SettingsReport {
+    pub(crate) node: NodeId,
+    pub(crate) boot: u64,
+    pub(crate) settings: Announced,
+}
+
+codec_struct!(SettingsReport { node, boot, settings });
 
 /// A node's membership state and latest profile, as sent in rumours and exchanges.
 #[derive(Clone, PartialEq, Eq, Debug)]

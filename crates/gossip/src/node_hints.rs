@@ -3,9 +3,10 @@
 use crate::gossip::Gossip;
 use crate::hint::{Flags, HostReport, Load};
 use crate::nodes::{Node, State};
-use scatter_core::policy::{Health, MAX_MEMBER_SETS, NodeHint};
+use scatter_core::policy::{Health, HostId, MAX_MEMBER_SETS, NodeHint, canonical};
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl Gossip {
@@ -13,7 +14,16 @@ impl Gossip {
     /// counts as fully loaded, regardless of its measured resource usage.
     #[must_use]
     pub fn node_hints(&self, capacity: u64) -> Vec<NodeHint> {
-        self.nodes().map(|node| hint(node, capacity)).collect()
+        // A node of release 0.3.0 reports no canonical host, but another node with the same spelling may.
+        let aliases = self.nodes().filter_map(Node::host_alias).collect();
+        self.nodes().map(|node| hint(node, capacity, &aliases)).collect()
+    }
+
+    /// Returns the highest bound on clock drift that a live node announces, in parts per million.
+    #[must_use]
+    pub fn max_drift_ppm(&self) -> Option<u64> {
+        let live = self.nodes().filter(|node| node.state() != State::Down);
+        live.filter_map(Node::settings_report).map(|report| report.settings.drift_ppm).max()
     }
 
     /// Returns the member sets of known groups, for [`scatter_core::policy::Host::member_sets`].
@@ -26,7 +36,7 @@ impl Gossip {
 
 /// Builds the hint for one node. A node without a load report appears to have no free disk space, so policies place no
 /// replicas on it.
-fn hint(node: &Node, capacity: u64) -> NodeHint {
+fn hint(node: &Node, capacity: u64, aliases: &BTreeMap<HostId, HostId>) -> NodeHint {
     let (load, reported_at) = node.load().unwrap_or((Load::default(), Instant(0)));
     let trips = node.profile().map(|profile| profile.trips.as_slice()).unwrap_or_default();
     let flags = node.profile().map(|profile| profile.flags).unwrap_or_default();
@@ -34,9 +44,13 @@ fn hint(node: &Node, capacity: u64) -> NodeHint {
     NodeHint {
         node: node.identity().node,
         address: node.identity().address.to_string(),
-        zone: node.profile().map(|profile| profile.zone.clone()).unwrap_or_default(),
-        host: node.host_report().map(HostReport::host),
-        round_trips: trips.iter().map(|trip| (trip.zone.clone(), Duration::from_micros(trip.micros.into()))).collect(),
+        zone: node.profile().map(|profile| canonical(&profile.zone)).unwrap_or_default(),
+        host: node.host_report().map(HostReport::host).map(|typed| aliases.get(&typed).copied().unwrap_or(typed)),
+        settings: node.settings_report().map(|report| report.settings.policy),
+        round_trips: trips
+            .iter()
+            .map(|trip| (canonical(&trip.zone), Duration::from_micros(trip.micros.into())))
+            .collect(),
         health: match node.state() {
             State::Alive => Health::Alive,
             State::Suspect => Health::Suspect,

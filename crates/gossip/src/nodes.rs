@@ -1,7 +1,9 @@
 //! The node table: the liveness, profile and load of each known node.
 
 use crate::exchange::{Element, Span};
-use crate::hint::{Flags, HostReport, Load, LoadReport, NodeUpdate, Profile, UsageReport, VersionedProfile};
+use crate::hint::{
+    Announced, Flags, HostReport, Load, LoadReport, NodeUpdate, Profile, SettingsReport, UsageReport, VersionedProfile,
+};
 use crate::identity::Identity;
 use scatter_core::policy::{HostId, Usage};
 use scatter_core::rng::Rng;
@@ -31,6 +33,7 @@ pub struct Node {
     load: Option<(LoadReport, Instant)>,
     usage: Option<UsageReport>,
     host: Option<HostReport>,
+    settings: Option<SettingsReport>,
 }
 
 impl Node {
@@ -85,6 +88,17 @@ impl Node {
     /// node no longer names one.
     pub(crate) fn host_report(&self) -> Option<HostReport> {
         self.host.filter(|host| self.load.is_none_or(|(load, _)| load.boot <= host.boot))
+    }
+
+    /// Returns the settings of the node's current boot.
+    pub(crate) fn settings_report(&self) -> Option<SettingsReport> {
+        self.settings.filter(|report| report.boot == self.identity.boot)
+    }
+
+    /// Returns the IDs of the host's name as typed and in canonical form, if one boot has reported both.
+    pub(crate) fn host_alias(&self) -> Option<(HostId, HostId)> {
+        let (host, report) = self.host.zip(self.settings).filter(|(host, report)| host.boot == report.boot)?;
+        Some((host.host(), HostId(report.settings.canonical_host?)))
     }
 
     /// True if the node has announced `flags` in its current boot.
@@ -171,6 +185,7 @@ impl NodeTable {
             load: None,
             usage: None,
             host: None,
+            settings: None,
         };
         Self { nodes: vec![own], own: node }
     }
@@ -246,6 +261,21 @@ impl NodeTable {
         own.host = host.map(|HostId(host)| HostReport { node: own.identity.node, boot: own.identity.boot, host });
     }
 
+    pub(crate) fn set_own_settings(&mut self, settings: Option<Announced>) {
+        let own = self.own_mut();
+        let Identity { node, boot, .. } = own.identity;
+        own.settings = settings.map(|settings| SettingsReport { node, boot, settings });
+    }
+
+    /// Stores a peer's settings report if it is from a later boot than the stored report.
+    pub(crate) fn learn_settings(&mut self, report: SettingsReport) {
+        let own = self.own;
+        let Some(known) = self.get_mut(report.node).filter(|_| report.node != own) else { return };
+        if known.settings.is_none_or(|known| report.boot > known.boot) {
+            known.settings = Some(report);
+        }
+    }
+
     /// Stores a peer's host report if it is from a later boot than the stored report.
     pub(crate) fn learn_host(&mut self, report: HostReport) {
         let own = self.own;
@@ -272,7 +302,17 @@ impl NodeTable {
                 let identity = identity.clone();
                 self.nodes.insert(
                     index,
-                    Node { identity, incarnation, state, since, published: None, load: None, usage: None, host: None },
+                    Node {
+                        identity,
+                        incarnation,
+                        state,
+                        since,
+                        published: None,
+                        load: None,
+                        usage: None,
+                        host: None,
+                        settings: None,
+                    },
                 );
                 return Some(event(node, self.nodes[index].identity.boot, state));
             }

@@ -2,7 +2,7 @@
 
 use crate::exchange::{Compare, Element, Kind, Span, answer};
 use crate::gossip::Gossip;
-use crate::hint::{HostReport, LoadReport, NodeUpdate, UsageReport};
+use crate::hint::{HostReport, LoadReport, NodeUpdate, SettingsReport, UsageReport};
 use crate::identity::Identity;
 use crate::nodes::{Event, Node, State};
 use crate::swim::{member_of, preview};
@@ -32,6 +32,7 @@ struct GroupedParts {
     loads: Vec<LoadReport>,
     usages: Vec<UsageReport>,
     hosts: Vec<HostReport>,
+    settings: Vec<SettingsReport>,
     delay_probe: Option<Probe>,
     /// The number of further rounds of replies that are allowed. Set only if the datagram belongs to an anti-entropy
     /// exchange.
@@ -52,6 +53,7 @@ fn group_parts(parts: Vec<Part>) -> GroupedParts {
             Part::Load(report) => grouped.loads.push(report),
             Part::Usage(report) => grouped.usages.push(report),
             Part::Host(report) => grouped.hosts.push(report),
+            Part::Settings(report) => grouped.settings.push(report),
             Part::DelayProbe(probe) => grouped.delay_probe = Some(probe),
             Part::Exchange(rounds) => grouped.exchange = Some(rounds),
             Part::Compare(compare) => grouped.compares.push(compare),
@@ -96,6 +98,9 @@ impl Gossip {
         }
         for report in grouped.usages {
             self.nodes.learn_usage(report);
+        }
+        for report in grouped.settings {
+            self.nodes.learn_settings(report);
         }
         for report in grouped.hosts {
             self.nodes.learn_host(report);

@@ -109,16 +109,24 @@ impl Gossip {
     fn add_loads(&mut self, datagram: &mut Datagram, to: NodeId) {
         let supports = |flags| self.nodes.get(to).is_some_and(|node| node.announces(flags));
         let (supports_usage, supports_hosts) = (supports(Flags::USAGE), supports(Flags::HOSTS));
-        for report in self.nodes.sample_loads(self.settings.loads_per_datagram, &mut self.rng) {
+        let supports_settings = supports(Flags::SETTINGS);
+        let reports = self.nodes.sample_loads(self.settings.loads_per_datagram, &mut self.rng);
+        for report in &reports {
             let node = self.nodes.get(report.node);
             // A load report makes the node eligible for replicas, so it must not arrive without the node's host.
             let host = node.and_then(Node::host_report).filter(|_| supports_hosts);
             if host.is_some_and(|host| !datagram.push(tag::HOST, &host)) {
                 continue;
             }
-            datagram.push(tag::LOAD, &report);
+            datagram.push(tag::LOAD, report);
             if let Some(usage) = node.and_then(Node::usage_report).filter(|_| supports_usage) {
                 datagram.push(tag::USAGE, &usage);
+            }
+        }
+        // Settings change only with a restart, so they get the space that is left.
+        for report in reports.iter().filter(|_| supports_settings) {
+            if let Some(settings) = self.nodes.get(report.node).and_then(Node::settings_report) {
+                datagram.push(tag::SETTINGS, &settings);
             }
         }
     }

@@ -13,6 +13,8 @@ pub const MIN_DATAGRAM_BYTES: usize = 1200;
 pub struct Settings {
     /// The host that this node announces to the nodes with [`crate::Flags::HOSTS`].
     pub host: Option<HostId>,
+    /// The settings that this node announces to the nodes with [`crate::Flags::SETTINGS`].
+    pub announced: Option<crate::Announced>,
     /// The interval between probes. A probed node becomes a suspect if no ack arrives within the interval.
     pub probe_period: Duration,
     /// How long to wait for a direct ack before requesting indirect probes. Must be less than half of `probe_period`,
@@ -49,6 +51,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             host: None,
+            announced: None,
             probe_period: Duration::from_secs(1),
             probe_timeout: Duration::from_millis(300),
             indirect_probes: 3,

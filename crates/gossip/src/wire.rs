@@ -1,7 +1,7 @@
 //! The datagram format: a version byte followed by a sequence of tagged parts.
 
 use crate::exchange::{Compare, Kind};
-use crate::hint::{HostReport, LoadReport, NodeUpdate, UsageReport};
+use crate::hint::{HostReport, LoadReport, NodeUpdate, SettingsReport, UsageReport};
 use crate::identity::Identity;
 use bytes::{BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
@@ -50,6 +50,8 @@ pub(crate) enum Part {
     DelayProbe(Probe),
     /// A node's host. Sent only to nodes with [`crate::Flags::HOSTS`].
     Host(HostReport),
+    /// A node's settings. Sent only to nodes with [`crate::Flags::SETTINGS`].
+    Settings(SettingsReport),
 }
 
 /// The wire tags of datagram parts. Never reuse a tag.
@@ -66,6 +68,7 @@ pub(crate) mod tag {
     pub(crate) const USAGE: u8 = 10;
     pub(crate) const DELAY_PROBE: u8 = 11;
     pub(crate) const HOST: u8 = 12;
+    pub(crate) const SETTINGS: u8 = 13;
 }
 
 impl Decode for Part {
@@ -84,6 +87,7 @@ impl Decode for Part {
             tag::MORE => Self::More,
             tag::USAGE => Self::Usage(Decode::decode(from)?),
             tag::DELAY_PROBE => Self::DelayProbe(Decode::decode(from)?),
+            tag::SETTINGS => Self::Settings(Decode::decode(from)?),
             tag::HOST => Self::Host(Decode::decode(from)?),
             tag::SUSPICION => {
                 let (identity, incarnation) = Decode::decode(from)?;

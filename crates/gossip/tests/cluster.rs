@@ -135,6 +135,34 @@ fn hosts_reach_only_nodes_that_announce_support_for_them() {
 }
 
 #[test]
+fn settings_and_canonical_hosts_spread_beside_an_older_release() {
+    use scatter_core::policy::{self, HostId};
+    let mut world = bootstrap(4, 8);
+    let (typed, canonical) = (HostId::of("DB1"), HostId::of("db1"));
+    let policy = policy::Settings { target_size: 5, ..policy::Settings::default() }.shared();
+    // Nodes 2 and 3 run the older release.
+    for (sim_node, host) in [canonical, typed, canonical, typed].into_iter().enumerate() {
+        let (drift_ppm, canonical_host) = (sim_node as u64, canonical.map(|host| host.0));
+        let announced = (sim_node < 2).then_some(scatter_gossip::Announced { policy, drift_ppm, canonical_host });
+        (world.settings.host, world.settings.announced) = (host, announced);
+        world.crash(sim_node);
+        world.start(sim_node);
+        let flags = if sim_node < 2 { Flags::HOSTS.with(Flags::SETTINGS) } else { Flags::HOSTS };
+        world.call(sim_node, |gossip, now| {
+            gossip.set_profile(now, Profile { flags, zone: "West ".to_owned(), ..Profile::default() }).unwrap();
+        });
+        world.run(MINUTE);
+    }
+    let seen = |gossip: &Gossip| {
+        let hints = gossip.node_hints(1);
+        let together = hints.iter().filter(|hint| hint.host == canonical && hint.zone == "west").count();
+        (together, hints.iter().filter(|hint| hint.settings == Some(policy)).count(), gossip.max_drift_ppm())
+    };
+    let (new, old) = ((4, 2, Some(1)), (2, 0, None));
+    assert_eq!(world.running().map(|(_, gossip)| seen(gossip)).collect::<Vec<_>>(), [new, new, old, old]);
+}
+
+#[test]
 fn profiles_and_loads_spread() {
     let mut world = bootstrap(20, 8);
     let profile = Profile { zone: "west".to_owned(), flags: Flags::DRAINING, ..Profile::default() };

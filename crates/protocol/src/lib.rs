@@ -3,6 +3,7 @@
 //! * [`ring`] places keys and finds the [`group`] that owns them.
 //! * [`command`] and [`scan`] define writes and scans, and [`codec`] defines their binary format.
 //! * [`admission`] ranks and queues requests under overload.
+//! * [`placement`] chooses the nodes for new replicas.
 //! * [`chain`] has the rules of continuous backups.
 //! * [`attempts`], [`txn`], [`cut`], [`watch`], [`session`] and [`wait`] have the messages and the client's state
 //!   machines. The client library and the simulator both run these state machines.
@@ -20,6 +21,7 @@ pub mod command;
 pub mod cut;
 pub mod group;
 pub mod ops;
+pub mod placement;
 pub mod planted;
 pub mod range;
 pub mod ring;

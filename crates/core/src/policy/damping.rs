@@ -18,6 +18,8 @@ pub enum Condition {
     Missing(NodeId),
     /// A voter is due for replacement.
     Lost(NodeId),
+    /// The group that this node leads lacks a voter.
+    Incomplete(NodeId),
     /// Several members are in the same zone or on the same host.
     DomainShared,
     /// The group has too many members.
@@ -45,7 +47,7 @@ pub enum Condition {
 impl Condition {
     /// Returns the member that the condition is about. Such a condition outlasts the group's operations.
     fn member(self) -> Option<NodeId> {
-        if let Self::Missing(node) | Self::Lost(node) = self { Some(node) } else { None }
+        if let Self::Missing(node) | Self::Lost(node) | Self::Incomplete(node) = self { Some(node) } else { None }
     }
 }
 

@@ -10,8 +10,9 @@
 //! `spread.rs` evens out replicas, bytes and leaders.
 
 use super::damping::{Condition, Damping};
-use super::facts::{GroupLoad, Measure, Side};
+use super::facts::{GroupLoad, Measure, Neighbour, Side};
 use super::nodes::BUSY_PERMILLE;
+use super::placement::{may_align, weakens};
 use super::roster::{Roster, Voter};
 use super::spread::{migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
@@ -118,13 +119,20 @@ pub(super) fn split(
     Some(Proposal { action: Action::Split { by }, reason: Reason::Hot { by, value, threshold } })
 }
 
+/// Returns true if the range of `source` keeps its fault tolerance on this group's nodes. This group must have its
+/// target size or as many voters as `source`, and must not depend more on one zone or host.
+fn keeps_tolerance(situation: &Situation<'_>, roster: &Roster<'_>, source: &Neighbour<'_>) -> bool {
+    let theirs: Vec<_> = source.voters().filter_map(|node| situation.hint(node)).collect();
+    let may_shrink = roster.size() >= roster.target && theirs.iter().all(|hint| hint.settings.is_some());
+    (may_shrink || roster.size() >= source.voters().count())
+        && !weakens(situation.settings, &theirs, &roster.staying(&[]))
+}
+
 /// Proposes a merge with the successor if the two groups together are below the merge thresholds. The merged group
-/// keeps this group's members. This group must therefore have its target size, or at least as many voters as the
-/// successor.
+/// keeps this group's members.
 fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
-    let large_enough = |theirs: usize| roster.size() >= settings.target_size.min(theirs);
-    let successor = group.neighbour(Side::Successor).filter(|known| large_enough(known.voters().count()));
+    let successor = group.neighbour(Side::Successor);
     let (mine, theirs) = (group.load, successor.and_then(|successor| successor.load));
     let bytes = theirs.map(|theirs| mine.bytes.saturating_add(theirs.bytes));
     let operations = theirs.map(|theirs| mine.operations_per_second.saturating_add(theirs.operations_per_second));
@@ -144,7 +152,11 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
         && group.session_permille < SPLIT_SESSION_PERMILLE / 4
         && bytes.is_some_and(|bytes| bytes < settings.merge_bytes)
         && operations.is_some_and(|operations| operations < settings.merge_operations_per_second)
-        && successor.is_some_and(|successor| successor.has_live_majority(nodes));
+        && successor.is_some_and(|successor| {
+            successor.has_live_majority(nodes)
+                && keeps_tolerance(situation, roster, successor)
+                && may_align(situation, roster, successor)
+        });
     if !memory.has_held(Condition::Cold, cold, settings.merge_damping, now, rng) {
         return None;
     }

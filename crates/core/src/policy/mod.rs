@@ -32,6 +32,7 @@
 //! - *Budget*: the leaders on one node share a [`Budget`], which paces moves by their [`Cost`].
 
 mod absence;
+mod agreement;
 mod balancer;
 mod budget;
 mod capacity;
@@ -60,18 +61,20 @@ mod surplus;
 mod traffic;
 
 pub use absence::{Absence, AbsenceRecords, Absences};
+pub use agreement::SharedSettings;
 pub use balancer::Blocked;
 pub use budget::{Budget, Cost};
 pub use capacity::MAX_MEMBER_SETS;
 pub use damping::{Condition, Damping, Outcome};
 pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
 pub use host::{Host, LedGroup};
-pub use nodes::{BUSY_PERMILLE, Health, HostId, NodeHint, Nodes, Usage};
+pub use nodes::{BUSY_PERMILLE, Health, NodeHint, Nodes, Usage};
 pub use placement::incoming_limit;
 pub use proposal::{Action, Proposal};
 pub use reason::Reason;
 pub use runner::{Boundary, Command, Decision, POLL_INTERVAL, Runner};
 pub use sampler::{HotSpot, SAMPLES, Sampler};
+pub use scatter_protocol::placement::{HostId, Obstacle, canonical};
 pub use scatter_protocol::ring::routing::is_leader_sample;
 pub use settings::{Settings, SettingsError, Switches};
 pub use situation::Situation;
@@ -116,8 +119,11 @@ fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Ve
         proposals.extend(resilience::repair(situation, &roster, rng));
     }
     // If a repair can start, propose nothing else. Other proposals would assume the current members and leader, which
-    // the repair is about to change.
-    let repairing = proposals.iter().any(|proposal| proposal.action.is_actionable());
+    // the repair is about to change. A repair that waits for a busy node will start soon.
+    let repairing = proposals.iter().any(|proposal| {
+        let waits = matches!(proposal.reason, Reason::NoCandidate { obstacle: Obstacle::Busy(_), .. });
+        proposal.action.is_actionable() || waits && roster.repair_need == placement::Need::Repair && roster.lacks_voter
+    });
     // Make no optional changes while gossip knows nothing about one of the voters. A change could pass leadership to a
     // new member or to a node that runs the older release 53e02bc. Such a leader would not know how long the voter has
     // been absent, so it would restart the wait before replacing the voter.

@@ -2,11 +2,12 @@
 
 use super::distances::Distances;
 use super::surplus::Shares;
-use super::{Absence, AbsenceRecords, Action, Settings};
+use super::{Absence, AbsenceRecords, Action, Settings, SharedSettings};
 use crate::codec_struct;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::NodeId;
+use scatter_protocol::placement::{Candidate, HostId, Labels, Location};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,20 +48,6 @@ pub struct Usage {
 }
 
 codec_struct!(Usage { load_permille, disk_space_permille, cpu_millicores, work, leadership_work, unsettled });
-
-/// A hash of a host's name. Placement only compares hosts, so gossip need not carry their names.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct HostId(pub u64);
-
-impl HostId {
-    /// Returns the ID of the host `name`, or `None` if the name is empty. The hash (FNV-1a) is part of the gossip
-    /// format.
-    #[must_use]
-    pub fn of(name: &str) -> Option<Self> {
-        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        (!name.is_empty()).then(|| Self(name.bytes().fold(0xcbf2_9ce4_8422_2325, mix)))
-    }
-}
 
 /// The gossiped state of a node. A wrong hint affects only the quality of placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,6 +93,8 @@ pub struct NodeHint {
     pub degraded: bool,
     /// The free disk space for data, in bytes; 0 if the node considers itself full for any reason.
     pub free_disk_bytes: u64,
+    /// The node's settings. `None` if they have not arrived yet, or if the node runs release 0.3.0.
+    pub settings: Option<SharedSettings>,
     /// The time at which the hint was reported.
     pub reported_at: Instant,
 }
@@ -139,16 +128,21 @@ impl NodeHint {
         }
     }
 
-    /// Returns true if both nodes are in the same named zone.
-    #[must_use]
-    pub fn shares_zone(&self, other: &Self) -> bool {
-        !self.zone.is_empty() && self.zone == other.zone
+    pub(super) fn location(&self) -> Location<'_> {
+        Location { zone: &self.zone, host: self.host }
     }
 
-    /// Returns true if both nodes are on the same named host.
-    #[must_use]
-    pub fn shares_host(&self, other: &Self) -> bool {
-        self.host.is_some() && self.host == other.host
+    pub(super) fn candidate(&self) -> Candidate<'_> {
+        let has_reported = self.reported_at != Instant(0) || self.free_disk_bytes > 0;
+        Candidate {
+            node: self.node,
+            location: self.location(),
+            is_responsive: self.health == Health::Alive && has_reported,
+            is_degraded: self.degraded,
+            free_bytes: self.free_disk_bytes,
+            replicas: self.replicas,
+            incoming: self.incoming,
+        }
     }
 }
 
@@ -157,6 +151,7 @@ impl NodeHint {
 pub struct Nodes {
     hints: Vec<NodeHint>,
     lost: AbsenceRecords,
+    labels: Labels,
     fewest_replicas: Option<u32>,
     fewest_bytes: Option<u64>,
     least_disk_space_permille: Option<u32>,
@@ -171,7 +166,8 @@ impl Nodes {
     pub fn new(mut hints: Vec<NodeHint>) -> Self {
         hints.sort_by_key(|hint| hint.node);
         hints.dedup_by_key(|hint| hint.node);
-        let mut nodes = Self { hints, ..Self::default() };
+        let labels = Labels::of(hints.iter().filter(|hint| hint.health == Health::Alive).map(NodeHint::location));
+        let mut nodes = Self { hints, labels, ..Self::default() };
         nodes.update_aggregates();
         nodes
     }
@@ -179,6 +175,10 @@ impl Nodes {
     /// Records which members are due for replacement according to [`super::Absences`].
     pub(super) fn with_lost(self, lost: AbsenceRecords) -> Self {
         Self { lost, ..self }
+    }
+
+    pub(super) fn labels(&self) -> Labels {
+        self.labels
     }
 
     pub(super) fn lost(&self, node: NodeId) -> Option<Absence> {
@@ -260,6 +260,8 @@ impl Nodes {
                 for (node, _) in add {
                     change(*node, &|hint| {
                         hint.bytes = hint.bytes.saturating_add(bytes);
+                        // Zero would mean that the node cannot lead.
+                        hint.free_disk_bytes = hint.free_disk_bytes.saturating_sub(bytes).max(1);
                         hint.replicas += 1;
                         hint.incoming += 1;
                     });
@@ -280,17 +282,9 @@ impl Nodes {
         self.update_aggregates();
     }
 
-    /// Returns up to `max` random nodes that satisfy `fits`. In a large cluster only a random subset is examined.
-    ///
-    /// If the subset has fewer than two matches and `needed` is set, as for a repair, all nodes are examined. Optional
-    /// moves skip this fallback, because all leaders would find the same few nodes and overload them.
-    pub(super) fn sample(
-        &self,
-        max: usize,
-        needed: bool,
-        rng: &mut Rng,
-        fits: impl Fn(&NodeHint) -> bool,
-    ) -> Vec<&NodeHint> {
+    /// Returns up to `max` random nodes that satisfy `fits`. In a large cluster only a random subset is examined,
+    /// because all leaders would otherwise find the same few nodes and overload them.
+    pub(super) fn sample(&self, max: usize, rng: &mut Rng, fits: impl Fn(&NodeHint) -> bool) -> Vec<&NodeHint> {
         const OVERSAMPLING: usize = 4;
         let count = self.hints.len();
         if count > OVERSAMPLING * max {
@@ -298,20 +292,21 @@ impl Nodes {
             for _ in 0..OVERSAMPLING * max {
                 drawn.insert(random_below(rng, count));
             }
-            let found: Vec<_> =
-                drawn.into_iter().map(|index| &self.hints[index]).filter(|hint| fits(hint)).take(max).collect();
-            if found.len() > 1 || !needed {
-                return found;
-            }
+            return drawn.into_iter().map(|index| &self.hints[index]).filter(|hint| fits(hint)).take(max).collect();
         }
         let mut found: Vec<_> = self.hints.iter().filter(|hint| fits(hint)).collect();
-        for index in 0..max.min(found.len()) {
-            let other = index + random_below(rng, found.len() - index);
-            found.swap(index, other);
-        }
-        found.truncate(max);
+        keep_random(&mut found, max, rng);
         found
     }
+}
+
+/// Keeps up to `max` random nodes.
+pub(super) fn keep_random(found: &mut Vec<&NodeHint>, max: usize, rng: &mut Rng) {
+    for index in 0..max.min(found.len()) {
+        let other = index + random_below(rng, found.len() - index);
+        found.swap(index, other);
+    }
+    found.truncate(max);
 }
 
 /// Returns a random number below `bound`, or 0 if `bound` is 0.

@@ -1,45 +1,63 @@
 //! Replica placement: chooses the node for a new replica.
 //!
-//! Placement draws a few candidate nodes at random, and keeps those whose zones, and then whose hosts, contain the
-//! fewest other members of the group. It then picks two of the remaining candidates at random and takes the better one
-//! (*the power of two choices*, Mitzenmacher 2001). Always taking the best node would send every group's replica to
-//! that node, because all leaders use the same slightly stale hints about the nodes.
+//! [`Request::place`] finds the best placed nodes: among all nodes for a repair or a drain, and among a random sample
+//! for an optional move. This module picks two of them at random and takes the better one (*the power of two choices*,
+//! Mitzenmacher 2001). Always taking the best node would send every group's replica to that node, because all leaders
+//! use the same slightly stale hints about the nodes.
 
-use super::nodes::{NodeHint, random_below};
+use super::nodes::{Health, NodeHint, Nodes, keep_random, random_below};
 use super::roster::Roster;
-use super::{Settings, Side, Situation, proximity};
+use super::{Neighbour, Settings, Side, Situation, proximity};
+use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
+use scatter_protocol::placement::{Candidate, Limits, Location, Request, weakened};
+pub(super) use scatter_protocol::placement::{Crowding, Need, Obstacle};
 
 /// If the loads of two candidate nodes differ by more than this, in thousandths, the less loaded node is chosen
 /// regardless of replica counts.
 const BUSIER_PERMILLE: u32 = 200;
 
 /// The constraints for placing one replica.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Placement<'a> {
     /// The group's other members.
     pub(super) others: Vec<&'a NodeHint>,
-    /// The zone of the member being replaced.
-    pub(super) zone: Option<&'a str>,
-    /// True for a repair, false for an optional move.
-    pub(super) needed: bool,
+    /// The member being replaced.
+    pub(super) replaces: Option<&'a NodeHint>,
+    pub(super) need: Need,
 }
 
-/// The numbers of other members in a node's failure domains. Less is better, and the zone counts first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub(super) struct Crowding {
-    pub(super) zone: usize,
-    pub(super) host: usize,
-}
+impl<'a> Placement<'a> {
+    /// Returns the constraints for an optional replica beside `others`.
+    pub(super) fn beside(others: Vec<&'a NodeHint>) -> Self {
+        Self { others, replaces: None, need: Need::Optional }
+    }
 
-impl Placement<'_> {
     /// Counts the other members that would fail together with the node that `hint` describes.
     pub(super) fn crowding(&self, hint: &NodeHint) -> Crowding {
-        Crowding {
-            zone: self.others.iter().filter(|other| other.shares_zone(hint)).count(),
-            host: self.others.iter().filter(|other| other.shares_host(hint)).count(),
+        hint.location().crowding(self.others.iter().map(|other| other.location()))
+    }
+
+    pub(super) fn request(&self, settings: &Settings, nodes: &Nodes, bytes: u64) -> Request<'a> {
+        let is_needed = self.need != Need::Optional;
+        Request {
+            others: locations(&self.others),
+            replaces: self.replaces.map(NodeHint::location),
+            bytes,
+            need: self.need.or_bug(Bug::PlacementNeverWaits, || if is_needed { Need::Urgent } else { self.need }),
+            limits: limits(settings, is_needed),
+            labels: settings.switches.zones.then_some(nodes.labels()),
         }
     }
+}
+
+fn locations<'a>(hints: &[&'a NodeHint]) -> Vec<Location<'a>> {
+    hints.iter().copied().map(NodeHint::location).collect()
+}
+
+/// Returns true if a range would depend more on one zone or host with the voters `after` than with `before`.
+pub(super) fn weakens(settings: &Settings, before: &[&NodeHint], after: &[&NodeHint]) -> bool {
+    settings.switches.zones && weakened(&locations(before), &locations(after)).is_some()
 }
 
 /// Returns the number of new replicas that a node may receive at once. Optional moves (`needed` is false) get half of
@@ -49,90 +67,109 @@ pub fn incoming_limit(settings: &Settings, needed: bool) -> u32 {
     if needed { settings.max_incoming_per_node } else { settings.max_incoming_per_node.div_ceil(2) }
 }
 
-/// Returns true if the node may receive a replica of the group.
-pub(super) fn may_host(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
-    hint.replicas < situation.settings.max_replicas_per_node && is_eligible(situation, roster, hint, needed)
+fn limits(settings: &Settings, needed: bool) -> Limits {
+    Limits {
+        reserved_bytes: settings.reserved_disk_bytes,
+        max_replicas: settings.max_replicas_per_node,
+        max_incoming: incoming_limit(settings, needed),
+    }
 }
 
-/// Returns true if a node has capacity for another replica of `bytes` bytes.
+/// Returns true if the node may receive a replica of the group, once its running copies have ended.
+pub(super) fn may_host(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint) -> bool {
+    hint.usable() && !roster.has(hint.node) && has_capacity(situation.settings, hint, situation.group.load.bytes)
+}
+
+/// Returns true if a node has capacity for another replica of `bytes` bytes, once its running copies have ended.
 pub(super) fn has_capacity(settings: &Settings, hint: &NodeHint, bytes: u64) -> bool {
-    hint.replicas < settings.max_replicas_per_node && has_space(settings, hint, bytes)
+    matches!(limits(settings, true).obstacle(&hint.candidate(), bytes), None | Some(Obstacle::Busy(_)))
 }
 
-fn has_space(settings: &Settings, hint: &NodeHint, bytes: u64) -> bool {
-    hint.free_disk_bytes >= settings.reserved_disk_bytes.saturating_add(bytes)
+/// Returns true if this group's nodes can receive the replicas of `source`, as a merge requires.
+pub(super) fn may_align(situation: &Situation<'_>, roster: &Roster<'_>, source: &Neighbour<'_>) -> bool {
+    // The merge frees the additional replicas again.
+    let limits = Limits { reserved_bytes: situation.settings.reserved_disk_bytes, ..Limits::NONE };
+    let bytes = source.load.map_or(0, |load| load.bytes);
+    let mut receivers = roster.staying(&Vec::from_iter(source.voters())).into_iter();
+    receivers.all(|to| to.usable() && limits.obstacle(&to.candidate(), bytes).is_none())
 }
 
-/// Like [`may_host`], but without the limit on replicas.
-fn is_eligible(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
-    let Situation { group, settings, .. } = *situation;
-    hint.usable()
-        && !roster.has(hint.node)
-        && hint.incoming < incoming_limit(settings, needed)
-        && has_space(settings, hint, group.load.bytes)
+/// Returns true if a node can receive a replica, now or after a wait.
+fn is_expected(situation: &Situation<'_>, hint: &NodeHint, need: Need) -> bool {
+    match hint.health {
+        Health::Alive | Health::Suspect => !hint.draining,
+        // A drain outlasts a restart. Every stopping node reports a drain, but only an empty one has left for good.
+        Health::Dead { since } => {
+            let has_left = hint.draining && hint.replicas == 0;
+            need == Need::Drain && !has_left && situation.now.since(since) < situation.settings.replace_dead_after
+        }
+    }
 }
 
-/// Picks a node for one replica, or returns `None` if no node is eligible.
+/// Picks a node for one replica, or returns the reason to wait.
 pub(super) fn pick<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
     place: &Placement<'_>,
     rng: &mut Rng,
     fits: impl Fn(&NodeHint) -> bool,
-) -> Option<&'a NodeHint> {
-    let settings = situation.settings;
-    let fits = |hint: &NodeHint| may_host(situation, roster, hint, place.needed) && fits(hint);
-    let mut found = situation.nodes.sample(settings.candidates, place.needed, rng, |hint| !hint.degraded && fits(hint));
-    // A slow replica is better than a missing one, or than two in one failure domain.
-    if place.needed {
-        found.extend(
-            situation.nodes.hints().iter().filter(|hint| hint.degraded && fits(hint)).take(settings.candidates),
-        );
-    }
-    if settings.switches.zones {
-        let least = found.iter().map(|hint| place.crowding(hint)).min()?;
-        found.retain(|hint| place.crowding(hint) == least);
-    }
-    if found.iter().any(|hint| !hint.degraded) {
-        found.retain(|hint| !hint.degraded);
-    }
+) -> Result<&'a NodeHint, Obstacle> {
+    let Situation { group, nodes, settings, .. } = *situation;
+    let request = place.request(settings, nodes, group.load.bytes);
+    let is_spare = |hint: &NodeHint| !roster.has(hint.node) && is_expected(situation, hint, place.need);
+    let spare = if place.need == Need::Optional {
+        let fits = |hint: &NodeHint| is_spare(hint) && request.admits(&hint.candidate()) && fits(hint);
+        nodes.sample(settings.candidates, rng, fits)
+    } else {
+        nodes.hints().iter().filter(|hint| is_spare(hint) && fits(hint)).collect()
+    };
+    // A learner needs no further slot for an incoming replica.
+    let incoming = |hint: &NodeHint| if roster.learners.contains(&hint.node) { 0 } else { hint.incoming };
+    let best = request.place(spare.into_iter().map(|to| Candidate { incoming: incoming(to), ..to.candidate() }))?;
+    let mut found: Vec<&NodeHint> = best.iter().filter_map(|to| nodes.get(to.node)).collect();
     if settings.switches.proximity {
+        keep_random(&mut found, settings.candidates, rng);
         proximity::keep_nearest(situation, &place.others, &mut found);
     }
-    // Prefer the replaced member's zone, which keeps the zones evenly filled.
-    if let Some(zone) = place.zone.filter(|zone| settings.switches.zones && found.iter().any(|to| to.zone == *zone)) {
-        found.retain(|hint| hint.zone == zone);
+    if found.iter().any(|to| request.prefers(to.location())) {
+        found.retain(|to| request.prefers(to.location()));
     }
-    if found.is_empty() {
-        return None;
-    }
-    let one = found.swap_remove(random_below(rng, found.len()));
-    if found.is_empty() {
-        return Some(one);
-    }
-    let other = found.swap_remove(random_below(rng, found.len()));
-    Some(better(one, other))
+    let mut draw = || (!found.is_empty()).then(|| found.swap_remove(random_below(rng, found.len())));
+    let one = draw().ok_or(Obstacle::NoNode)?;
+    Ok(draw().map_or(one, |other| better(one, other)))
+}
+
+/// Picks a node for a replica that the group needs. `place.others` may include nodes that are not members yet.
+pub(super) fn pick_needed<'a>(
+    situation: &Situation<'a>,
+    roster: &Roster<'_>,
+    place: &Placement<'_>,
+    rng: &mut Rng,
+) -> Result<&'a NodeHint, Obstacle> {
+    let fits = |hint: &NodeHint| place.others.iter().all(|other| other.node != hint.node);
+    pick(situation, roster, place, rng, fits).or_else(|why| borrow(situation, roster, place, rng, fits).ok_or(why))
 }
 
 /// Picks up to `wanted` nodes for new replicas, one at a time. Nodes that were already picked count as members of the
-/// group when the next node is picked.
+/// group when the next node is picked. If there are too few, the obstacle gives the reason.
 pub(super) fn pick_many<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
     mut place: Placement<'a>,
     wanted: usize,
     rng: &mut Rng,
-) -> Vec<&'a NodeHint> {
+) -> (Vec<&'a NodeHint>, Obstacle) {
     let mut picked: Vec<&'a NodeHint> = Vec::new();
     while picked.len() < wanted {
-        let fits = |hint: &NodeHint| picked.iter().all(|other| other.node != hint.node);
-        let idle = pick(situation, roster, &place, rng, fits);
-        let Some(hint) = idle.or_else(|| borrow(situation, roster, &place, rng, fits)) else { break };
+        let hint = match pick_needed(situation, roster, &place, rng) {
+            Ok(hint) => hint,
+            Err(obstacle) => return (picked, obstacle),
+        };
         place.others.push(hint);
-        place.zone = None;
+        place.replaces = None;
         picked.push(hint);
     }
-    picked
+    (picked, Obstacle::NoNode)
 }
 
 /// Picks a member of another group to join a group that is below the minimum size. Borrowing happens only if the
@@ -149,15 +186,14 @@ fn borrow<'a>(
     if !settings.one_group_per_node() || place.others.len() >= settings.min_size {
         return None;
     }
-    let fits = |hint: &NodeHint| hint.replicas == 1 && is_eligible(situation, roster, hint, true) && fits(hint);
+    let mut request = place.request(settings, nodes, group.load.bytes);
+    request.limits.max_replicas += 1;
+    let fits = |hint: &NodeHint| hint.replicas == 1 && hint.usable() && !roster.has(hint.node) && fits(hint);
+    let best = request.place(nodes.hints().iter().filter(|hint| fits(hint)).map(NodeHint::candidate)).ok()?;
     let neighbours = [Side::Successor, Side::Predecessor].into_iter().filter_map(|side| group.neighbour(side));
     let large = neighbours.filter(|neighbour| neighbour.voters().count() > settings.min_size);
-    let spare = large.flat_map(|neighbour| neighbour.voters()).filter_map(|node| situation.hint(node));
-    let mut found: Vec<&NodeHint> = spare.filter(|hint| fits(hint)).collect();
-    if found.is_empty() {
-        found = nodes.sample(settings.candidates, true, rng, fits);
-    }
-    found.into_iter().min_by_key(|hint| (place.crowding(hint), hint.degraded))
+    let spare = large.flat_map(|neighbour| neighbour.voters()).find(|node| best.iter().any(|to| to.node == *node));
+    nodes.get(spare.unwrap_or_else(|| best[random_below(rng, best.len())].node))
 }
 
 /// Returns the better candidate: the node with clearly less load, or else with clearly fewer replicas, or else the

@@ -24,6 +24,7 @@ use super::{Action, Reason, Settings};
 use crate::ring::KeyRange;
 use crate::rng::Rng;
 use crate::types::{GroupId, NodeId};
+use scatter_protocol::placement::Candidate;
 use std::collections::BTreeMap;
 
 /// Replicas move only from a node whose utilization exceeds the cluster's mean by this factor.
@@ -332,12 +333,13 @@ impl<'a> Planner<'a> {
         for (node, _) in leaving {
             let from = &self.nodes[&node];
             let others = members.iter().copied().filter(|member| member.node != node).collect();
-            let place = Placement { others, zone: None, needed: false };
+            let place = Placement { replaces: Some(from.hint), ..Placement::beside(others) };
+            let request = place.request(self.settings, self.hints, group.bytes);
             let fits = |to: &&Estimate<'_>| {
                 let is_new = !group.voters.contains(&to.hint.node) && !members.contains(&to.hint);
-                let is_diverse = !self.settings.switches.zones || place.crowding(to.hint) <= place.crowding(from.hint);
-                let has_capacity = has_capacity(self.settings, to.hint, group.bytes);
-                is_new && is_diverse && has_capacity && !would_fill(self.settings, from.hint, to.hint, group.bytes)
+                // The balancer waits for a busy node when it carries out the plan.
+                let is_admitted = request.admits(&Candidate { incoming: 0, ..to.hint.candidate() });
+                is_new && is_admitted && !would_fill(self.settings, from.hint, to.hint, group.bytes)
             };
             let stays_near = |to: &&Estimate<'_>| {
                 from.hint.load_permille >= BUSY_PERMILLE

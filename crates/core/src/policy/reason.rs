@@ -2,6 +2,7 @@
 
 use super::facts::{Measure, Side};
 use super::loss::Loss;
+use super::placement::Obstacle;
 use crate::types::{GroupId, NodeId};
 use std::fmt;
 use std::time::Duration;
@@ -67,8 +68,8 @@ pub enum Reason {
     Nearer { here: Duration, there: Duration },
     /// Moving a replica shortens the round trip to a majority.
     DistantMajority { before: Duration, after: Duration },
-    /// Blocked: no node is eligible.
-    NoCandidate { wanted: usize },
+    /// Blocked: no node is eligible, or a better placed node is worth waiting for.
+    NoCandidate { wanted: usize, obstacle: Obstacle },
     /// Blocked: too few members would remain.
     TooSmall { left: usize, least: usize },
     /// Blocked: the remaining members would have no live majority.
@@ -199,8 +200,8 @@ impl fmt::Display for Reason {
             Self::DistantMajority { before, after } => {
                 write!(f, "the round trip to a majority falls from {} to {} µs", before.as_micros(), after.as_micros())
             }
-            Self::NoCandidate { wanted: 1 } => write!(f, "a node is needed, but none is eligible"),
-            Self::NoCandidate { wanted } => write!(f, "{wanted} nodes are needed, but none is eligible"),
+            Self::NoCandidate { wanted: 1, obstacle } => write!(f, "a node is needed, but {obstacle}"),
+            Self::NoCandidate { wanted, obstacle } => write!(f, "{wanted} nodes are needed, but {obstacle}"),
             Self::TooSmall { left, least } => write!(f, "{left} members would be left, fewer than {least}"),
             Self::NoMajorityLeft => f.write_str("the remaining members would have no live majority"),
             Self::LowersTolerance { before, after } => {

@@ -21,7 +21,9 @@
 use super::damping::{Condition, Damping};
 use super::loss::{Loss, copy_time};
 use super::nodes::{BUSY_PERMILLE, Health, NodeHint};
-use super::placement::{Crowding, Placement, may_host, pick, pick_many};
+use super::placement::{
+    Crowding, Need, Obstacle, Placement, may_align, may_host, pick, pick_many, pick_needed, weakens,
+};
 use super::roster::{Roster, Voter, VoterState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation};
 use crate::rng::Rng;
@@ -87,18 +89,17 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
         .collect();
     let (first, silent_for) = *lost.first()?;
     let nodes: Vec<NodeId> = lost.iter().map(|(voter, _)| voter.node()).collect();
-    let wanted = situation.settings.target_size.saturating_sub(roster.size() - nodes.len());
-    let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
-    let added =
-        pick_many(situation, roster, Placement { others: roster.staying(&nodes), zone, needed: true }, wanted, rng);
+    let wanted = roster.target.saturating_sub(roster.size() - nodes.len());
+    let place = Placement { others: roster.staying(&nodes), replaces: first.hint, need: roster.repair_need };
+    let (added, obstacle) = pick_many(situation, roster, place, wanted, rng);
     // Also remove leftover learners. Under steady churn, the cool-down never ends and `improve` never runs. A live
     // learner stays, because a pending range transfer can forbid its removal, which would block the repair.
     let is_gone = |node: &NodeId| situation.hint(*node).is_none_or(|hint| matches!(hint.health, Health::Dead { .. }));
     let leftover: Vec<NodeId> = roster.learners.iter().copied().filter(is_gone).collect();
-    let spare = added.len() + roster.size().saturating_sub(situation.settings.target_size);
+    let spare = added.len() + roster.size().saturating_sub(roster.target);
     let removed = if spare > 0 { nodes.into_iter().take(spare).collect() } else { shrink(situation, roster) };
     if removed.is_empty() {
-        return Some(blocked(Reason::NoCandidate { wanted }));
+        return Some(blocked(Reason::NoCandidate { wanted, obstacle }));
     }
     let action = roster.change(situation, &added, [removed, leftover].concat());
     let reason = match situation.nodes.lost(first.node()).and_then(|absence| absence.successor) {
@@ -120,12 +121,12 @@ fn shrink(situation: &Situation<'_>, roster: &Roster<'_>) -> Vec<NodeId> {
 }
 
 fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
-    let (size, target) = (roster.size(), situation.settings.target_size);
+    let (size, target) = (roster.size(), roster.target);
     let wanted = target.checked_sub(size).filter(|wanted| *wanted > 0)?;
-    let place = Placement { others: roster.staying(&[]), zone: None, needed: true };
-    let mut added = pick_many(situation, roster, place, wanted, rng);
+    let place = Placement { others: roster.staying(&[]), replaces: None, need: roster.repair_need };
+    let (mut added, obstacle) = pick_many(situation, roster, place, wanted, rng);
     if added.is_empty() {
-        return Some(blocked(Reason::NoCandidate { wanted }));
+        return Some(blocked(Reason::NoCandidate { wanted, obstacle }));
     }
     let reason = Reason::BelowTarget { size, target, loss: loss(situation, size) };
     // `roster.change` can reject the change while some members are unresponsive. In that case, try again with fewer new
@@ -152,16 +153,26 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
             return Some(Proposal { action: Action::TransferLeader { to }, reason });
         }
     }
-    let leaving: Vec<NodeId> = draining.iter().map(|voter| voter.node()).collect();
-    let wanted = situation.settings.target_size.saturating_sub(roster.size() - leaving.len());
-    let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
-    let added =
-        pick_many(situation, roster, Placement { others: roster.staying(&leaving), zone, needed: true }, wanted, rng);
-    // Remove one member per new member, plus any members above the target size.
-    let count = leaving.len() - (wanted - added.len()).min(leaving.len());
-    let removed: Vec<NodeId> = leaving.into_iter().take(count).collect();
+    // Members above the target size need no replacement. Each of the others gets its own, so that a partial drain keeps
+    // the spread too.
+    let (surplus, replaced) = draining.split_at(roster.size().saturating_sub(roster.target).min(draining.len()));
+    let mut removed: Vec<NodeId> = surplus.iter().map(|voter| voter.node()).collect();
+    let (mut added, mut obstacle) = (Vec::<&NodeHint>::new(), Obstacle::NoNode);
+    for voter in replaced {
+        let mut others = roster.staying(&[&removed[..], &[voter.node()]].concat());
+        others.extend(&added);
+        // A node with a failing disk drains itself and reports that it is degraded. Its replicas may not last.
+        let need = if voter.is_degraded() { Need::Repair } else { Need::Drain };
+        match pick_needed(situation, roster, &Placement { others, replaces: voter.hint, need }, rng) {
+            Ok(to) => {
+                added.push(to);
+                removed.push(voter.node());
+            }
+            Err(found) => obstacle = obstacle.min(found),
+        }
+    }
     if removed.is_empty() {
-        return Some(blocked(Reason::NoCandidate { wanted }));
+        return Some(blocked(Reason::NoCandidate { wanted: replaced.len(), obstacle }));
     }
     let reason = Reason::Draining { node: first.node() };
     Some(proposal(roster.change(situation, &added, removed), reason))
@@ -186,7 +197,7 @@ fn finish_move(situation: &Situation<'_>, roster: &Roster<'_>, memory: &Damping)
     let is_able =
         |to: &&NodeHint| to.takes_work() && to.free_disk_bytes > 0 && work(to).is_some_and(|work| work < limit);
     let crowding = |members: &[&NodeHint]| {
-        let beside = |index: usize| Placement { others: members[..index].to_vec(), zone: None, needed: false };
+        let beside = |index: usize| Placement::beside(members[..index].to_vec());
         let each = members.iter().enumerate().map(|(index, member)| beside(index).crowding(member));
         each.fold((0, 0), |(zone, host), crowding| (zone + crowding.zone, host + crowding.host))
     };
@@ -215,7 +226,7 @@ fn spread_domains(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
-    let without = |hint: &NodeHint| Placement { others: roster.staying(&[hint.node]), zone: None, needed: false };
+    let without = |hint: &NodeHint| Placement::beside(roster.staying(&[hint.node]));
     let members = roster.staying(&[]).into_iter().map(|hint| (without(hint).crowding(hint), hint));
     let mut crowded: Vec<_> = members.filter(|(crowding, _)| *crowding > Crowding::default()).collect();
     let holds = !crowded.is_empty() && settings.switches.zones;
@@ -228,7 +239,7 @@ fn spread_domains(
     crowded.dedup_by(|(one, first), (other, second)| one == other && first.zone == second.zone);
     crowded.into_iter().find_map(|(crowding, leaves)| {
         let place = without(leaves);
-        let comes = pick(situation, roster, &place, rng, |hint| place.crowding(hint) < crowding)?;
+        let comes = pick(situation, roster, &place, rng, |hint| place.crowding(hint) < crowding).ok()?;
         let action = roster.change(situation, &[comes], vec![leaves.node]).ok()?;
         let reason = if place.crowding(comes).zone < crowding.zone {
             Reason::ZoneShared { zone: leaves.zone.clone() }
@@ -242,8 +253,8 @@ fn spread_domains(
 /// Proposes to remove surplus members.
 fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
-    let (size, target) = (roster.size(), settings.target_size);
-    if settings.one_group_per_node() {
+    let (size, target) = (roster.size(), roster.target);
+    if settings.one_group_per_node() && roster.knows_settings {
         if let Some((removed, neighbour)) = divide_split_members(situation, roster) {
             let action = roster.change(situation, &[], removed).ok()?;
             return Some(Proposal { action, reason: Reason::Twin { neighbour } });
@@ -255,7 +266,7 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rn
     }
     let mut removed: Vec<NodeId> = Vec::new();
     while size - removed.len() > target {
-        let place = Placement { others: roster.staying(&removed), zone: None, needed: false };
+        let place = Placement::beside(roster.staying(&removed));
         let staying = roster.voters.iter().filter(|voter| !removed.contains(&voter.node()));
         let worst = staying.max_by_key(|voter| {
             let crowding = voter.hint.map(|hint| place.crowding(hint)).unwrap_or_default();
@@ -296,8 +307,8 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping,
 }
 
 /// Divides the members between the two halves of a split. Returns the members that this group must remove, and the ID
-/// of the other half. The half that comes first on the ring keeps the lower node IDs. If the other half has already
-/// shrunk, this group removes the members that the other half kept.
+/// of the other half. The half that comes first on the ring keeps the first of the [`halves`]. If the other half has
+/// already shrunk, this group removes the members that the other half kept.
 fn divide_split_members(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -309,8 +320,8 @@ fn divide_split_members(
         let neighbour = situation.group.neighbour(side)?;
         let theirs: Vec<NodeId> = neighbour.voters().collect();
         let removed = if theirs == mine && half >= minimum {
-            let below = is_below(situation, side);
-            if below { mine[half..].to_vec() } else { mine[..half].to_vec() }
+            let (first, second) = halves(situation, roster, &mine);
+            if is_below(situation, side) { second } else { first }
         } else if theirs.iter().all(|node| mine.contains(node)) && mine.len() - theirs.len() >= minimum {
             theirs
         } else {
@@ -318,6 +329,18 @@ fn divide_split_members(
         };
         Some((removed, neighbour.group))
     })
+}
+
+/// Divides the voters by node ID. If a half would then depend on one zone or host, divides each zone and host instead.
+fn halves(situation: &Situation<'_>, roster: &Roster<'_>, voters: &[NodeId]) -> (Vec<NodeId>, Vec<NodeId>) {
+    let ((lower, upper), mut all) = (voters.split_at(voters.len() / 2), roster.staying(&[]));
+    let is_weak = [lower, upper].iter().any(|half| weakens(situation.settings, &all, &roster.staying(half)));
+    if !is_weak || all.len() < voters.len() {
+        return (lower.to_vec(), upper.to_vec());
+    }
+    all.sort_by(|one, other| one.location().cmp(&other.location()));
+    let alternate = |first: usize| all.iter().skip(first).step_by(2).map(|hint| hint.node).collect();
+    (alternate(1), alternate(0))
 }
 
 /// Returns true if this group precedes its neighbour on `side`. On a ring of two groups, the group with the lower ID
@@ -349,8 +372,8 @@ fn split_at_maximum(
     }
     let (size, maximum) = (roster.size(), settings.full_size());
     if size < maximum {
-        let place = Placement { others: roster.staying(&[]), zone: None, needed: false };
-        let joins = pick(situation, roster, &place, rng, |hint| hint.replicas == 0)?;
+        let place = Placement::beside(roster.staying(&[]));
+        let joins = pick(situation, roster, &place, rng, |hint| hint.replicas == 0).ok()?;
         let action = roster.change(situation, &[joins], Vec::new()).ok()?;
         return Some(Proposal { action, reason: Reason::JoiningNode { node: joins.node } });
     }
@@ -374,10 +397,10 @@ fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Dampi
             && (roster.size() >= minimum || (roster.size() >= theirs.len() && frees))
     });
     // Do not merge if a node could join the undersized successor instead.
-    let fillable = thin.is_some() && nodes.hints().iter().any(|hint| may_host(situation, roster, hint, true));
+    let fillable = thin.is_some() && nodes.hints().iter().any(|hint| may_host(situation, roster, hint));
     // A merge first moves the successor's replicas to this group's nodes, so all of these nodes must be alive.
     let alive = roster.voters.iter().all(Voter::is_alive);
-    let holds = thin.is_some() && !fillable && alive;
+    let holds = thin.is_some_and(|thin| may_align(situation, roster, thin)) && !fillable && alive;
     let held = memory.has_held(Condition::ThinSuccessor, holds, settings.merge_damping, now, rng);
     let successor = thin.filter(|_| held)?;
     let reason = Reason::ThinSuccessor { size: successor.voters().count(), minimum };

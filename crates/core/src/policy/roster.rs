@@ -2,6 +2,7 @@
 
 use super::damping::{Condition, Damping};
 use super::nodes::{Health, NodeHint};
+use super::placement::Need;
 use super::{Action, Reason, Situation};
 use crate::group::{Member, Role};
 use crate::paxos::quorum::majority_of;
@@ -66,6 +67,14 @@ impl Voter<'_> {
 pub(super) struct Roster<'a> {
     pub(super) voters: Vec<Voter<'a>>,
     pub(super) learners: Vec<NodeId>,
+    /// True if the settings of all live voters are known. Otherwise one of them may want the group's present size.
+    pub(super) knows_settings: bool,
+    /// The number of voters that the group should have.
+    pub(super) target: usize,
+    /// True if a voter is lost, or the group is below its target size.
+    pub(super) lacks_voter: bool,
+    /// The urgency of adding a missing voter.
+    pub(super) repair_need: Need,
 }
 
 impl<'a> Roster<'a> {
@@ -73,8 +82,20 @@ impl<'a> Roster<'a> {
         let members = &situation.group.descriptor.configuration.members;
         memory.keep_members(|node| members.iter().any(|member| member.node == node));
         let (voters, learners): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.role == Role::Voter);
-        let voters = voters.into_iter().map(|member| voter(situation, member, memory, rng)).collect();
-        Self { voters, learners: learners.into_iter().map(|member| member.node).collect() }
+        let voters: Vec<_> = voters.into_iter().map(|member| voter(situation, member, memory, rng)).collect();
+        let Situation { own, settings, now, .. } = *situation;
+        let mut peers = voters.iter().filter(|voter| voter.is_alive() && voter.node() != own.node);
+        let knows_settings = peers.all(|voter| voter.hint.is_some_and(|hint| hint.settings.is_some()));
+        let knows_settings = knows_settings.or_bug(Bug::UnknownSettingsAgree, || true);
+        let target = if knows_settings { settings.target_size } else { settings.target_size.max(voters.len()) };
+        let lacks_voter =
+            voters.len() < target || voters.iter().any(|voter| matches!(voter.state, VoterState::Lost { .. }));
+        // A repair waits for a better placed node about as long as it waits for a dead voter. A sole copy never waits.
+        let is_late =
+            memory.has_held(Condition::Incomplete(own.node), lacks_voter, settings.replace_dead_after, now, rng);
+        let repair_need = if is_late || voters.len() == 1 { Need::Urgent } else { Need::Repair };
+        let learners = learners.into_iter().map(|member| member.node).collect();
+        Self { voters, learners, knows_settings, target, lacks_voter, repair_need }
     }
 
     pub(super) fn size(&self) -> usize {

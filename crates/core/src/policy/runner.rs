@@ -107,8 +107,9 @@ struct LedState {
 /// The policy state of one node.
 #[derive(Debug)]
 pub struct Runner {
-    /// The settings. They may be changed between polls.
+    /// The node's own settings. They may be changed between polls.
     pub settings: Settings,
+    agreed: Settings,
     /// The request rates of the node's replicas.
     pub meter: Meter,
     /// The absent members of the node's groups. The node or the simulator updates this field before each poll.
@@ -132,6 +133,7 @@ impl Runner {
     pub fn new(settings: Settings, interval: Duration, seed: u64) -> Self {
         let (meter, absences, led, budget, balancer, copies_until, transfers_until, balancing) = Default::default();
         Self {
+            agreed: settings.clone(),
             settings,
             meter,
             absences,
@@ -144,6 +146,12 @@ impl Runner {
             balancing,
             rng: Rng::new(seed),
         }
+    }
+
+    /// Returns the [`Settings::agreed`] of the latest poll.
+    #[must_use]
+    pub fn agreed(&self) -> &Settings {
+        &self.agreed
     }
 
     /// Returns `measured` with the node's work and the balancer's state filled in, ready to be gossiped.
@@ -186,6 +194,7 @@ impl Runner {
         round_trips: &RoundTrips,
     ) -> Vec<Decision> {
         self.track(now, host.led());
+        self.agreed = self.settings.agreed(host.id(), &hints);
         let Some(own) = hints.iter_mut().find(|hint| hint.node == host.id()) else { return Vec::new() };
         // Subtract the replicas that are already moving to other nodes. They stay on this node until they have been
         // copied, and counting them would make the node give up too many replicas.
@@ -194,7 +203,7 @@ impl Runner {
         }
         // Many leaderships can move between two gossip reports.
         own.leaders = u32::try_from(self.led.values().filter(|led| !led.hands_over).count()).unwrap_or(u32::MAX);
-        let lost = self.absences.lost(&self.settings, &hints);
+        let lost = self.absences.lost(&self.agreed, &hints);
         let mut poll = Poll { now, host, nodes: Nodes::new(hints).with_lost(lost), round_trips, decisions: Vec::new() };
         // Evict first, because a repair would copy from the slow node, and block the transfer meanwhile.
         self.evict(&mut poll);
@@ -211,28 +220,28 @@ impl Runner {
     /// Returns the surplus of the kinds that this node has recently moved. Other rules may keep a surplus in place, so
     /// its existence alone does not show that balancing is under way.
     fn left_to_move(&self, now: Instant, nodes: &Nodes) -> Option<Surplus> {
-        let until = |end: Instant| if now < end { nodes.shares(&self.settings).surplus } else { Surplus::default() };
+        let until = |end: Instant| if now < end { nodes.shares(&self.agreed).surplus } else { Surplus::default() };
         let left = Surplus { leaderships: until(self.transfers_until).leaderships, ..until(self.copies_until) };
         (left != Surplus::default()).then_some(left)
     }
 
     /// Reports the result of a command.
     pub fn ended(&mut self, now: Instant, group: GroupId, outcome: Outcome) {
-        self.balancer.ended(now, group, outcome, &self.settings, &mut self.rng);
+        self.balancer.ended(now, group, outcome, &self.agreed, &mut self.rng);
         if let Some(led) = self.led.get_mut(&group) {
             (led.running, led.leaves, led.hands_over) = (false, None, false);
-            let outcome = outcome.after(now.since(led.started_at), &self.settings);
+            let outcome = outcome.after(now.since(led.started_at), &self.agreed);
             if let Some(cost) = led.cost.take().filter(|_| outcome == Outcome::Rejected) {
-                self.budget.refund(&self.settings, cost);
+                self.budget.refund(&self.agreed, cost);
             }
             if led.is_evicting && outcome != Outcome::Done {
                 // A failure delays repairs by up to `retry`. A longer pause between evictions leaves time for them.
-                let pause = (self.settings.retry + self.interval).saturating_mul(2);
+                let pause = (self.agreed.retry + self.interval).saturating_mul(2);
                 let backoff = pause.saturating_mul(2_u32.saturating_pow(led.failed_evictions));
-                led.evict_at = now.after(backoff.min(self.settings.retry_limit).max(pause));
+                led.evict_at = now.after(backoff.min(self.agreed.retry_limit).max(pause));
                 led.failed_evictions = led.failed_evictions.saturating_add(1);
             }
-            led.memory.ended(outcome, &self.settings, now, &mut self.rng);
+            led.memory.ended(outcome, &self.agreed, now, &mut self.rng);
         }
     }
 
@@ -284,7 +293,7 @@ impl Runner {
         let Some(state) = poll.host.group(group).filter(|_| !led.running) else { return };
         let facts = self.facts(&state, poll);
         let (Some(own), Some(led)) = (poll.nodes.get(poll.host.id()), self.led.get_mut(&group)) else { return };
-        let (settings, budget) = (&self.settings, &self.budget);
+        let (settings, budget) = (&self.agreed, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
         let resolve = |proposal: Proposal| match command(&proposal, &state, None, poll.host) {
             None if proposal.action.is_actionable() => {
@@ -320,7 +329,7 @@ impl Runner {
         for state in idle.take(MAX_EVICTIONS_PER_POLL).collect::<Vec<_>>() {
             let (group, facts) = (state.descriptor.group, self.facts(&state, poll));
             let (Some(own), Some(led)) = (poll.nodes.get(id), self.led.get_mut(&group)) else { continue };
-            let (settings, budget) = (&self.settings, &self.budget);
+            let (settings, budget) = (&self.agreed, &self.budget);
             led.evict_at = now.after(settings.retry.saturating_mul(2));
             let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now };
             let roster = Roster::new(&situation, &mut led.memory, &mut self.rng);
@@ -354,14 +363,14 @@ impl Runner {
         let measured = |node: NodeId| poll.nodes.get(node).filter(|hint| hint.takes_work())?.usage;
         let own = measured(poll.host.id()).unwrap_or_default();
         let load = own.load_permille;
-        let (gap, work) = (self.settings.load_gap_permille.max(1), self.meter.work().max(1));
+        let (gap, work) = (self.agreed.load_gap_permille.max(1), self.meter.work().max(1));
         for (group, led) in &mut self.led {
             let share = self.meter.traffic(*group).read_work().saturating_mul(load.into()) / work;
             let has_idle_voter = |state: LedGroup| {
                 let mut voters = state.descriptor.configuration.voters().filter_map(|voter| measured(voter.node));
                 voters.any(|other| is_less_busy(other, own, gap))
             };
-            led.read_hot = self.settings.switches.share
+            led.read_hot = self.agreed.switches.share
                 && match led.read_hot {
                     true => share >= u64::from(gap.div_ceil(2)),
                     false => {
@@ -377,10 +386,10 @@ impl Runner {
         let (now, host) = (poll.now, poll.host);
         if let Some(own) = poll.nodes.get(host.id()).filter(|_| self.balancer.is_due(now)) {
             let groups = self.movable_groups(own, poll);
-            let limit = self.budget.left(&self.settings, now, false);
-            let round = Round { now, own, nodes: &poll.nodes, settings: &self.settings, limit };
+            let limit = self.budget.left(&self.agreed, now, false);
+            let round = Round { now, own, nodes: &poll.nodes, settings: &self.agreed, limit };
             for _ in 0..self.balancer.plan(&round, groups, host, &mut self.rng) {
-                self.budget.take(&self.settings, now, Cost::Operation);
+                self.budget.take(&self.agreed, now, Cost::Operation);
             }
         }
         let led = &self.led;
@@ -389,7 +398,7 @@ impl Runner {
             let is_idle = state.busy.is_none() && !led.get(&state.descriptor.group)?.running;
             Some((state, is_idle))
         };
-        for step in self.balancer.steps(now, (&poll.nodes, &self.settings), led_owner) {
+        for step in self.balancer.steps(now, (&poll.nodes, &self.agreed), led_owner) {
             let Step { state, proposal, at } = step;
             let command = command(&proposal, &state, at, host);
             self.start(Decision { group: state.descriptor.group, proposal, command }, state.bytes, poll);
@@ -401,7 +410,7 @@ impl Runner {
         let mut heaviest: Vec<(GroupId, GroupWork)> = self.meter.led().collect();
         heaviest.sort_by_key(|(_, work)| std::cmp::Reverse(work.at_leader()));
         heaviest.truncate(MAX_BALANCED_GROUPS);
-        if poll.nodes.load_spread_permille() < self.settings.load_gap_permille / 4 {
+        if poll.nodes.load_spread_permille() < self.agreed.load_gap_permille / 4 {
             return Err(Blocked::NoIdleNode);
         }
         let (mut groups, mut blocked) = (Vec::new(), Blocked::Follower);
@@ -424,7 +433,7 @@ impl Runner {
         let is_idle = |state: &LedGroup| state.busy.is_none() && self.led.get(&group).is_some_and(|led| !led.running);
         let state = poll.host.group(group).filter(is_idle).ok_or(Blocked::InProgress)?;
         let facts = self.facts(&state, poll);
-        let (settings, budget) = (&self.settings, &self.budget);
+        let (settings, budget) = (&self.agreed, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
         let roster = Roster::new(&situation, &mut Damping::default(), &mut self.rng);
         let hints = || roster.voters.iter().map(|voter| voter.hint);

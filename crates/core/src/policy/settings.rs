@@ -57,7 +57,7 @@ impl Switches {
     };
 }
 
-/// The policy settings. They may differ between nodes during a rolling change, which at worst causes needless moves.
+/// The policy settings. They may differ between nodes, so the policies act on [`Settings::agreed`].
 #[derive(Clone, PartialEq, Debug)]
 pub struct Settings {
     /// The enabled policies.

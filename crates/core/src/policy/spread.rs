@@ -2,7 +2,7 @@
 //!
 //! | condition on this node | action | why it does not flap |
 //! | --- | --- | --- |
-//! | the disk is 70 % full and much fuller than another | move a replica | at most half of the difference is moved |
+//! | the disk is 70 % full and much fuller than another | move a replica | the other stays emptier, or below 70 % |
 //! | clearly more bytes than another node | move a replica | at most half of the difference is moved |
 //! | clearly more replicas than another node | move a replica | the difference was at least 2 and falls by 2 |
 //! | 2 more leaders than another member's node | transfer leadership | the difference falls by 2 |
@@ -37,6 +37,9 @@ const DRAW_INTERVAL_SECONDS: u64 = 5;
 /// The number of its small groups that a node with any surplus offers for a move in each round of draws.
 const MIN_OFFERS: usize = 2;
 
+/// The number of groups that try to leave a full disk in the time of one copy.
+const FULL_DISK_OFFERS: usize = 4;
+
 /// A difference of this many leaderships is no fluctuation, so it waits for only a third of the damping time.
 const LOPSIDED_LEADERS: u32 = 64;
 
@@ -64,7 +67,11 @@ impl Data {
     fn of(hint: &NodeHint, change: i64) -> Self {
         let disk_permille = hint.usage.map(|usage| {
             let free_permille = 1000.0 - f64::from(usage.disk_space_permille.min(1000));
-            let added = change as f64 * free_permille / hint.free_disk_bytes.max(1) as f64;
+            // A full node reports no free space, so the size of its disk is unknown.
+            let added = match hint.free_disk_bytes {
+                0 => 0.0,
+                free => change as f64 * free_permille / free as f64,
+            };
             (f64::from(usage.disk_space_permille) + added) as u32
         });
         Self { bytes: hint.bytes.saturating_add_signed(change), disk_permille }
@@ -109,13 +116,13 @@ fn reason_to_move(situation: &Situation<'_>, others: &[&NodeHint], from: &NodeHi
     let (from_bytes, to_bytes) = (from.bytes, to.bytes);
     let by_count =
         Reason::Fuller { from: from.node, from_replicas: from.replicas, to: to.node, to_replicas: to.replicas };
+    let has_room = target_after.disk_permille <= source_after.disk_permille.max(Some(FILLING_PERMILLE - 1));
     if from.replicas > settings.max_replicas_per_node {
         Some(by_count)
-    } else if matters && source.is_filling(target, settings) && target_after.disk_permille <= source_after.disk_permille
-    {
+    } else if matters && source.is_filling(target, settings) && has_room {
         let (from_permille, to_permille) = (source.disk_permille?, target.disk_permille?);
         let reason = Reason::DiskFilling { from: from.node, from_permille, to: to.node, to_permille };
-        (to.load_permille < BUSY_PERMILLE).then_some(reason)
+        (to.load_permille < BUSY_PERMILLE || from.free_disk_bytes == 0).then_some(reason)
     } else if !keeps_load_even(situation, from, to)
         || would_fill(settings, from, to, situation.group.load.bytes)
         || would_undo(settings, situation.nodes, others, from, to)
@@ -163,17 +170,23 @@ pub(super) fn migrate<'a>(
     let is_crowded =
         |hint: &&NodeHint| is_small && has_surplus(hint) && nodes.shares(settings).extra_replicas(hint) > 1;
     let crowded: Vec<&NodeHint> = roster.staying(&[]).into_iter().filter(is_crowded).collect();
-    let holds = has_surplus(own) || dependent.clone().next().is_some() || !crowded.is_empty();
+    let is_full = |hint: &&NodeHint| hint.free_disk_bytes == 0 && Data::of(hint, 0).is_filling(emptiest, settings);
+    let full = roster.voters.iter().filter(|voter| voter.is_alive()).filter_map(|voter| voter.hint).find(is_full);
+    let holds = full.is_some() || has_surplus(own) || dependent.clone().next().is_some() || !crowded.is_empty();
     if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) || is_small && !may_draw {
         return None;
-    }
-    if let Some(proposal) = move_drawn(situation, roster, &crowded, rng) {
-        return Some(proposal);
     }
     // About one of a follower's leaders should act per copy, because its replica count falls only when the copy ends.
     // The draw follows the damping, because a lost draw must not restart the timer.
     let draws_per_copy = 1 + situation.group.load.bytes / (CATCH_UP_BYTES_PER_SECOND * DRAW_INTERVAL_SECONDS);
     let odds = |hint: &NodeHint| usize::try_from(draws_per_copy.saturating_mul(hint.replicas.into())).unwrap_or(1);
+    // A full node accepts no writes, so no other move may take the destination or start the group's cool-down.
+    if let Some((from, relief)) = full.and_then(|from| Some((from, move_off(situation, roster, from, rng)?))) {
+        return (from.node == own.node || random_below(rng, odds(from)) < FULL_DISK_OFFERS).then_some(relief);
+    }
+    if let Some(proposal) = move_drawn(situation, roster, &crowded, rng) {
+        return Some(proposal);
+    }
     let is_drawn = |hint: &&NodeHint| random_below(rng, odds(hint)) == 0;
     let helped = dependent.filter(is_drawn).max_by_key(|hint| hint.replicas);
     // The offers even out what the mean replica count does not show. If only counts differ, they are drawn among all
@@ -266,10 +279,7 @@ fn target_beside<'a>(
     rng: &mut Rng,
     fits: impl Fn(&NodeHint) -> bool,
 ) -> Option<&'a NodeHint> {
-    let place = Placement { others, zone: None, needed: false };
-    let crowding = place.crowding(from);
-    let zones = situation.settings.switches.zones;
-    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.crowding(to) <= crowding))
+    pick(situation, roster, &Placement { replaces: Some(from), ..Placement::beside(others) }, rng, fits).ok()
 }
 
 /// Proposes to transfer leadership to a member whose node leads at least two fewer groups than this node does.

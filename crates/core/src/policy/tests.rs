@@ -9,6 +9,7 @@ mod fixture;
 mod hosts;
 mod model;
 mod pacing;
+mod placement;
 mod properties;
 mod proximity;
 mod tolerance;

@@ -255,6 +255,7 @@ impl Cluster {
                 _ => false,
             };
             node.hints.push_front(NodeHint {
+                settings: Some(node.runner.settings.shared()),
                 health: node.health,
                 zone: node.zone.clone(),
                 round_trips: node.round_trips.clone(),

@@ -40,6 +40,7 @@ pub(super) fn hint(node: u64) -> NodeHint {
         leaders: 3,
         draining: false,
         free_disk_bytes: 1 << 40,
+        settings: Some(Settings::default().shared()),
         reported_at: Instant(0),
     }
 }

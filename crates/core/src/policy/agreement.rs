@@ -1,0 +1,83 @@
+//! Combines the settings of all live nodes, so that one node's settings cannot weaken the groups that it leads.
+
+use super::{Health, NodeHint, Settings};
+use crate::codec_struct;
+use crate::group::state::MAX_MEMBERS;
+use crate::planted::{Bug, OrBug};
+use crate::types::NodeId;
+use std::time::Duration;
+
+/// The [`Settings`] that affect fault tolerance. Each node gossips its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SharedSettings {
+    target_size: u8,
+    min_size: u8,
+    resilience: bool,
+    zones: bool,
+    proximity: bool,
+    max_replicas: u32,
+    replace_after_ms: u64,
+    reserved_bytes: u64,
+}
+
+codec_struct!(SharedSettings {
+    target_size,
+    min_size,
+    resilience,
+    zones,
+    proximity,
+    max_replicas,
+    replace_after_ms,
+    reserved_bytes
+});
+
+impl Settings {
+    /// Returns the settings that this node gossips.
+    #[must_use]
+    pub fn shared(&self) -> SharedSettings {
+        SharedSettings {
+            target_size: u8::try_from(self.target_size).unwrap_or(u8::MAX),
+            min_size: u8::try_from(self.min_size).unwrap_or(u8::MAX),
+            resilience: self.switches.resilience,
+            zones: self.switches.zones,
+            proximity: self.switches.proximity,
+            max_replicas: self.max_replicas_per_node,
+            replace_after_ms: u64::try_from(self.replace_dead_after.as_millis()).unwrap_or(u64::MAX),
+            reserved_bytes: self.reserved_disk_bytes,
+        }
+    }
+
+    /// Returns the settings by which the node `own` acts. A setting takes the safest value of any live node, or the
+    /// median if both extremes do harm.
+    #[must_use]
+    pub fn agreed(&self, own: NodeId, hints: &[NodeHint]) -> Self {
+        let peers = || hints.iter().filter(|hint| hint.node != own && !matches!(hint.health, Health::Dead { .. }));
+        let known = peers().filter_map(|hint| hint.settings.or_bug(Bug::PeerSettingsIgnored, || None));
+        let all: Vec<SharedSettings> = known.chain([self.shared()]).collect();
+        let mut agreed = self.clone();
+        for shared in &all {
+            agreed.target_size = agreed.target_size.max(shared.target_size.into()).min(MAX_MEMBERS);
+            agreed.min_size = agreed.min_size.max(shared.min_size.into()).min(agreed.target_size);
+            agreed.switches.resilience |= shared.resilience;
+            agreed.switches.zones |= shared.zones;
+            agreed.switches.proximity &= shared.proximity;
+        }
+        agreed.max_size = agreed.max_size.max(agreed.target_size);
+        agreed.max_replicas_per_node = median(&all, |shared| shared.max_replicas);
+        agreed.replace_dead_after = Duration::from_millis(median(&all, |shared| shared.replace_after_ms));
+        agreed.reserved_disk_bytes = median(&all, |shared| shared.reserved_bytes);
+        let knows_most = 2 * all.len() > peers().count() + 1;
+        if !knows_most {
+            // Balancing pauses with the proximity policy, because it would undo that policy's placement.
+            agreed.switches.migrate &= !agreed.switches.proximity;
+            (agreed.switches.zones, agreed.switches.proximity) = (true, false);
+        }
+        agreed
+    }
+}
+
+/// Returns the upper median. `all` must not be empty.
+fn median<T: Ord + Copy>(all: &[SharedSettings], of: fn(&SharedSettings) -> T) -> T {
+    let mut values: Vec<T> = all.iter().map(of).collect();
+    *values.select_nth_unstable(all.len() / 2).1
+}
