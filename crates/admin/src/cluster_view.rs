@@ -9,7 +9,7 @@ use crate::cluster_view::json::{
     Epoch, Group, GroupDetail, Member, Node, Nodes, Ring, node_state_name, operation_json, range_json, replica_json,
 };
 use crate::load::NodeLoad;
-use crate::node_status::Release;
+use crate::node_status::{Capacity, Release};
 use scatter_client::Survey;
 use scatter_client::cache::{RingCache, RingView};
 use scatter_protocol::group::{Descriptor, Role};
@@ -33,6 +33,7 @@ pub struct ClusterView {
     loads: Arc<BTreeMap<NodeId, NodeLoad>>,
     releases: Arc<BTreeMap<NodeId, Release>>,
     hosts: Arc<BTreeMap<NodeId, String>>,
+    capacities: Arc<BTreeMap<NodeId, Capacity>>,
     /// True if every ring position has a known owner group. In that case the view contains all groups, so `members`
     /// lists every node that belongs to any group.
     is_covered: bool,
@@ -77,6 +78,7 @@ impl ClusterView {
             loads: Arc::default(),
             releases: Arc::default(),
             hosts: Arc::default(),
+            capacities: Arc::default(),
             is_covered: false,
             departed: BTreeSet::new(),
             ring,
@@ -102,6 +104,26 @@ impl ClusterView {
     /// Adds the hosts that the nodes report.
     pub(crate) fn with_hosts(self, hosts: Arc<BTreeMap<NodeId, String>>) -> Self {
         Self { hosts, ..self }
+    }
+
+    /// Adds the capacities that the nodes report.
+    pub(crate) fn with_capacities(self, capacities: Arc<BTreeMap<NodeId, Capacity>>) -> Self {
+        Self { capacities, ..self }
+    }
+
+    pub(crate) fn capacities(&self) -> &BTreeMap<NodeId, Capacity> {
+        &self.capacities
+    }
+
+    /// Returns a node's zone and host. An unknown name is empty.
+    pub(crate) fn domains(&self, node: NodeId) -> (&str, &str) {
+        (self.info(node).map_or("", |info| &info.zone), self.hosts.get(&node).map_or("", String::as_str))
+    }
+
+    /// Returns the size of a group according to its leader, or else that of its largest replica.
+    pub(crate) fn bytes(&self, group: GroupId) -> u64 {
+        let replica = self.leader(group).or_else(|| self.replicas(group).max_by_key(|(_, replica)| replica.bytes));
+        replica.map_or(0, |(_, replica)| replica.bytes)
     }
 
     /// Adds the nodes that were draining when they stopped.

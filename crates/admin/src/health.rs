@@ -2,11 +2,12 @@
 //! backup and restore point.
 
 use crate::history::now_ms;
-use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY, Release, RestorePoint};
+use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY, Release, RestorePoint, Waiting};
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The response of `GET /v1/health`.
@@ -43,6 +44,12 @@ struct Node {
     clock: Option<Clock>,
     /// The node's `policy.min_size`. Admin operations do not shrink a group below this number of voters.
     min_size: Option<u64>,
+    /// The settings that should be equal on all nodes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    settings: BTreeMap<String, serde_json::Value>,
+    /// The blocked repairs and drains of the groups that the node leads.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    waiting: Vec<Waiting>,
     /// True if the node is its only founder and seed, and has no `cluster.id`.
     sole_founder: Option<bool>,
     /// The node's founders and seeds, if none of them is another running node.
@@ -111,6 +118,7 @@ async fn node_health(
     let status = NodeStatus::fetch(client, node, timeout).await.unwrap_or_else(NodeStatus::unanswered);
     let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
     let release = status.release();
+    let (settings, waiting) = (status.settings(), status.waiting());
     let failed_checks = status.failed_checks();
     let (overdue_checks, feature_level) = (status.overdue_checks(), status.feature_level());
     let NodeStatus { disk, disk_full, min_size, problem, unready, short_timeouts, lifetimes, last_backup, .. } = status;
@@ -123,6 +131,8 @@ async fn node_health(
             disk_full,
             clock,
             min_size,
+            settings,
+            waiting,
             sole_founder: status.sole_founder,
             lost_seeds: status.lost_seeds,
             problem,

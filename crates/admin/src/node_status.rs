@@ -7,10 +7,14 @@ use scatter_client::Client;
 use scatter_protocol::ring::KeyRange;
 use scatter_protocol::types::{GroupId, NodeId, RangeVersion};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The maximum number of concurrent status requests in one poll.
 pub(crate) const POLL_CONCURRENCY: usize = 16;
+
+/// A blocked policy repeats its decision about every 5 s, so an older decision no longer applies.
+const WAITING_MS: u64 = 15_000;
 
 /// The fields of a node's status document that the admin server uses.
 #[derive(Deserialize, Default)]
@@ -25,6 +29,9 @@ pub(crate) struct NodeStatus {
     pub(crate) disk_full: Option<bool>,
     pub(crate) min_size: Option<u64>,
     pub(crate) target_size: Option<usize>,
+    settings: BTreeMap<String, serde_json::Value>,
+    incoming: u64,
+    policy: Vec<Waiting>,
     pub(crate) sole_founder: Option<bool>,
     pub(crate) lost_seeds: Vec<String>,
     pub(crate) node: Place,
@@ -62,6 +69,43 @@ impl NodeStatus {
     /// Returns the status of a node that has sent none, so that silence does not count as health.
     pub(crate) fn unanswered() -> Self {
         Self { unready: Some("it did not report its status".to_owned()), ..Self::default() }
+    }
+
+    /// Returns the settings that should be equal on all nodes. Release 0.3.0 reports only the group sizes.
+    pub(crate) fn settings(&self) -> BTreeMap<String, serde_json::Value> {
+        match self.target_size.zip(self.min_size).filter(|_| self.settings.is_empty()) {
+            Some((target, min)) => {
+                [("policy.target_size".to_owned(), target.into()), ("policy.min_size".to_owned(), min.into())].into()
+            }
+            None => self.settings.clone(),
+        }
+    }
+
+    pub(crate) fn capacity(&self) -> Capacity {
+        let number = |key: &str| self.settings.get(key)?.as_u64();
+        let is_off = |key: &str| self.settings.get(key).is_some_and(|value| *value == false);
+        let free_bytes = self.disk.as_ref().map(|disk| disk.available_bytes);
+        Capacity {
+            free_bytes: if self.disk_full == Some(true) { Some(0) } else { free_bytes },
+            is_busy: number("policy.max_incoming_per_node").is_some_and(|limit| self.incoming >= limit),
+            is_degraded: self.degraded.is_some(),
+            ignores_zones: is_off("policy.zones"),
+            ignores_drains: is_off("policy.resilience"),
+            reserved_bytes: number("policy.reserved_disk_bytes"),
+            max_replicas: number("policy.max_replicas_per_node").and_then(|limit| limit.try_into().ok()),
+            min_size: self.min_size.and_then(|size| size.try_into().ok()),
+        }
+    }
+
+    /// Returns the blocked repairs and drains of the groups that the node leads.
+    pub(crate) fn waiting(&self) -> Vec<Waiting> {
+        let latest: BTreeMap<_, _> = self.policy.iter().map(|decision| (&decision.group, decision)).collect();
+        let since = self.at_ms.unwrap_or(0).saturating_sub(WAITING_MS);
+        latest
+            .into_values()
+            .filter(|decision| decision.obstacle.is_some() && decision.at_ms >= since)
+            .cloned()
+            .collect()
     }
 
     pub(crate) fn release(&self) -> Release {
@@ -125,6 +169,30 @@ pub(crate) struct Stall {
     pub(crate) node: String,
     pub(crate) group: Option<String>,
     pub(crate) text: String,
+}
+
+/// The facts and settings of a node that affect placement. A field is `None` or false if the node does not report it.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Capacity {
+    pub(crate) free_bytes: Option<u64>,
+    /// True if the node would reject another incoming replica.
+    pub(crate) is_busy: bool,
+    pub(crate) is_degraded: bool,
+    pub(crate) ignores_zones: bool,
+    pub(crate) ignores_drains: bool,
+    pub(crate) reserved_bytes: Option<u64>,
+    pub(crate) max_replicas: Option<u32>,
+    pub(crate) min_size: Option<usize>,
+}
+
+/// The part of a policy decision that tells whether and why a group waits.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Waiting {
+    group: String,
+    at_ms: u64,
+    obstacle: Option<String>,
+    text: String,
 }
 
 /// Where a node runs.

@@ -7,6 +7,7 @@ mod checks;
 mod execution;
 pub(crate) mod membership;
 pub(crate) mod node;
+mod placement;
 pub(crate) mod recover;
 pub(crate) mod replica_check;
 pub(crate) mod reshape;

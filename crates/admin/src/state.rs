@@ -210,6 +210,7 @@ impl Admin {
             .with_loads(Arc::clone(&last.loads))
             .with_releases(Arc::clone(&last.releases))
             .with_hosts(Arc::clone(&last.hosts))
+            .with_capacities(Arc::clone(&last.capacities))
             .with_target_size(last.target_size)
             .with_departed(last.departed.clone())
     }

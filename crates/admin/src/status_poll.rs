@@ -3,7 +3,7 @@
 
 use crate::cluster_view::json::Problem;
 use crate::load::NodeLoad;
-use crate::node_status::{NodeStatus, POLL_CONCURRENCY, Release, Stall};
+use crate::node_status::{Capacity, NodeStatus, POLL_CONCURRENCY, Release, Stall};
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
@@ -22,7 +22,8 @@ pub(crate) struct Statuses {
     pub(crate) loads: Arc<BTreeMap<NodeId, NodeLoad>>,
     pub(crate) releases: Arc<BTreeMap<NodeId, Release>>,
     pub(crate) hosts: Arc<BTreeMap<NodeId, String>>,
-    /// The lowest target size of any node, because any node may lead a group.
+    pub(crate) capacities: Arc<BTreeMap<NodeId, Capacity>>,
+    /// The highest target size of any node, which the policies apply.
     pub(crate) target_size: Option<usize>,
     pub(crate) departed: BTreeSet<NodeId>,
 }
@@ -33,13 +34,14 @@ impl Statuses {
         let mut answers = futures::stream::iter(nodes.clone()).map(fetch).buffered(POLL_CONCURRENCY);
         let (mut problems, mut loads, mut departed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         let (mut releases, mut hosts, mut target_size) = (BTreeMap::new(), BTreeMap::new(), None);
-        let mut stalls = Vec::new();
+        let (mut stalls, mut capacities) = (Vec::new(), BTreeMap::new());
         while let Some((node, status)) = answers.next().await {
             releases.insert(node, status.release());
+            capacities.insert(node, status.capacity());
             loads.insert(node, status.load());
             hosts.extend(status.node.host.map(|host| (node, host)));
             stalls.extend(status.stalls);
-            target_size = target_size.into_iter().chain(status.target_size).min();
+            target_size = target_size.into_iter().chain(status.target_size).max();
             departed.extend(status.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));
             problems.extend(status.security.into_iter().filter_map(|problem| to_cluster_problem(problem, Some(node))));
         }
@@ -51,6 +53,7 @@ impl Statuses {
             loads: Arc::new(loads),
             releases: Arc::new(releases),
             hosts: Arc::new(hosts),
+            capacities: Arc::new(capacities),
             target_size,
             departed,
         }

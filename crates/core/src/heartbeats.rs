@@ -294,7 +294,9 @@ impl Node {
                 })
         });
         self.replicas = replicas;
-        let (generation, sent_at, lease_nanos) = (heartbeat.generation, heartbeat.sent_at, heartbeat.lease_nanos);
+        // As in an `Accepted`, only a node that trusts clocks acknowledges a lease.
+        let lease_nanos = if self.config.read_mode == ReadMode::Lease { heartbeat.lease_nanos } else { 0 };
+        let (generation, sent_at) = (heartbeat.generation, heartbeat.sent_at);
         let answer = match delivered {
             Some(mut held) => {
                 // The next flush persists the decided slots of the groups that have become idle.

@@ -224,6 +224,11 @@ impl Node {
         self.cluster_level = level;
     }
 
+    /// Sets the bound on clock drift for future leases. It must be at least the configured bound.
+    pub fn note_clock_drift(&mut self, drift_ppm: u64) {
+        self.config.drift_ppm = drift_ppm;
+    }
+
     /// Sets the [degraded](crate::degradation) nodes, which may include this node. Reads avoid them.
     pub fn note_degraded(&mut self, nodes: BTreeSet<NodeId>) {
         self.degraded = nodes;

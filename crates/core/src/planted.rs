@@ -818,6 +818,12 @@ bugs! {
     DegradedKeepsLeading => "degraded-keeps-leading",
     /// Leader balancing returns leaderships to a degraded node.
     DegradedMayLead => "degraded-may-lead",
+    /// A drain or repair takes a node in the wrong zone while the right one is busy.
+    PlacementNeverWaits => "placement-never-waits",
+    /// A leader applies its own policy settings, although other nodes have safer ones.
+    PeerSettingsIgnored => "peer-settings-ignored",
+    /// A leader removes surplus voters before it knows their target size.
+    UnknownSettingsAgree => "unknown-settings-agree",
     /// A degraded node serves follower reads.
     DegradedServesReads => "degraded-serves-reads",
     /// A degraded node's probation ends although the node is still slow.

@@ -15,6 +15,7 @@ mod leader_clock;
 mod many_replicas;
 mod mixed_versions;
 mod outdated_survivor;
+mod placement;
 mod read_steps;
 mod reshaping;
 mod snapshots;

@@ -22,7 +22,7 @@ impl Gossip {
     /// Returns the highest bound on clock drift that a live node announces, in parts per million.
     #[must_use]
     pub fn max_drift_ppm(&self) -> Option<u64> {
-        let live = self.nodes().filter(|node| node.state() != State::Down);
+        let live = self.nodes().filter(|node| node.state() != State::Down).chain([self.nodes.own()]);
         live.filter_map(Node::settings_report).map(|report| report.settings.drift_ppm).max()
     }
 

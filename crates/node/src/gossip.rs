@@ -84,7 +84,7 @@ impl GossipState {
         let profile = Profile {
             http_address: identity.http_address.clone(),
             zone: identity.zone.clone(),
-            flags: Flags::HOSTS.with_level(level),
+            flags: Flags::HOSTS.with(Flags::SETTINGS).with_level(level),
             trips: Vec::new(),
         };
         let own = scatter_gossip::Identity::new(identity.node, identity.boot, &identity.peer_address);
@@ -174,7 +174,8 @@ impl GossipState {
         own: LocalStatus,
         round_trips: &BTreeMap<NodeId, Duration>,
     ) {
-        let mut flags = Flags::USAGE.with(Flags::DELAY_PROBES).with(Flags::HOSTS).with_level(own.level);
+        let mut flags =
+            Flags::USAGE.with(Flags::DELAY_PROBES).with(Flags::HOSTS).with(Flags::SETTINGS).with_level(own.level);
         for (flag, set) in [(Flags::DRAINING, own.draining), (Flags::FULL, own.full), (Flags::DEGRADED, own.degraded)] {
             flags = if set { flags.with(flag) } else { flags };
         }

@@ -213,7 +213,7 @@ impl PolicyRunner {
             round_trips.set_between(host.id(), *node, *round_trip);
         }
         self.runner.absences.observe(host.now, host.node.members(), &hints);
-        self.absence_file.update(host.now, self.runner.absences.records(&self.runner.settings));
+        self.absence_file.update(host.now, self.runner.absences.records(self.runner.agreed()));
         let mut orders = Vec::new();
         for Decision { group, proposal, command } in self.runner.poll(host.now, host, hints, &round_trips) {
             let record = DecisionRecord { group, at: SystemTime::now(), proposal: proposal.clone(), outcome: None };

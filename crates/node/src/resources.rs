@@ -259,6 +259,8 @@ pub struct NodeLoad {
     pub blocked: Option<Blocked>,
     /// The cluster's remaining surplus, while this node takes part in balancing.
     pub balancing: Option<Surplus>,
+    /// The number of replicas that the node is receiving.
+    pub incoming: usize,
 }
 
 impl NodeLoad {

@@ -213,6 +213,21 @@ const SHORT_LIVED_DEFAULTS: &[(&str, u64)] = &[
 /// How long gossip remembers a dead node with `policy.short_lived_nodes`. Dead nodes would otherwise fill its table.
 const SHORT_LIVED_FORGET_AFTER: Duration = Duration::from_secs(300);
 
+/// The prefixes of the settings that should be equal on all nodes. `doctor` compares them.
+const COMMON_SETTINGS: &[&str] = &[
+    "api.maximum_value_bytes",
+    "auth.mode",
+    "consensus.clock_drift_ppm",
+    "consensus.election_",
+    "consensus.heartbeat_ms",
+    "consensus.lease_ms",
+    "consensus.read_mode",
+    "gossip.",
+    "policy.",
+    "storage.check_interval_ms",
+    "tls.peers",
+];
+
 impl Settings for NodeSettings {
     const SAMPLE: &'static str = include_str!("../scatter-node.sample.toml");
 
@@ -357,6 +372,15 @@ impl NodeSettings {
         }
     }
 
+    /// Returns the values of the [`COMMON_SETTINGS`].
+    fn common(&self) -> serde_json::Value {
+        let values = serde_json::to_value(self).unwrap_or_default();
+        let all = values.as_object().into_iter().flatten().flat_map(|(section, keys)| {
+            keys.as_object().into_iter().flatten().map(move |(key, value)| (format!("{section}.{key}"), value.clone()))
+        });
+        all.filter(|(key, _)| COMMON_SETTINGS.iter().any(|prefix| key.starts_with(prefix))).collect()
+    }
+
     /// Returns the settings that `/v1/status` shows.
     #[must_use]
     pub fn reported(&self) -> ReportedSettings {
@@ -365,6 +389,7 @@ impl NodeSettings {
         ReportedSettings {
             held_level: Some(self.core().max_feature_level).filter(|held| *held < self.core().feature_level),
             check_interval: Duration::from_millis(self.storage.check_interval_ms),
+            common: self.common(),
             min_size: self.policy.min_size,
             target_size: self.policies().policy.intended_size(),
             host: Some(self.host()).filter(|host| !host.is_empty()),
@@ -483,6 +508,11 @@ impl NodeSettings {
         let forget_after = if self.policy.short_lived_nodes { SHORT_LIVED_FORGET_AFTER } else { defaults.forget_after };
         scatter_gossip::Settings {
             host: HostId::of(&self.host()),
+            announced: Some(scatter_gossip::Announced {
+                policy: self.policies().policy.shared(),
+                drift_ppm: self.consensus.clock_drift_ppm,
+                canonical_host: HostId::of(&policy::canonical(&self.host())).map(|host| host.0),
+            }),
             max_groups: self.gossip.max_groups,
             probe_period,
             // Leave enough of the period for indirect probes.
@@ -662,6 +692,9 @@ pub(crate) mod tests {
         let (sample, default) = (settings.core(), Config::default());
         assert_eq!(format!("{sample:?}"), format!("{default:?}"));
         assert_eq!(format!("{:?}", settings.policies().policy), format!("{:?}", policy::Settings::default()));
-        assert_eq!(settings.gossip(), scatter_gossip::Settings::default());
+        assert_eq!(
+            scatter_gossip::Settings { announced: None, ..settings.gossip() },
+            scatter_gossip::Settings::default()
+        );
     }
 }

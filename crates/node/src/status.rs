@@ -11,7 +11,7 @@ use scatter_auth::Permission;
 use scatter_core::degradation::{Degraded, Resource};
 use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::RecoveryRecord;
-use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Side};
+use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Reason, Side};
 use scatter_core::readiness::StalledVoter;
 use scatter_core::types::{FeatureLevel, GroupId, NodeId};
 use scatter_service::http::Routes;
@@ -28,6 +28,8 @@ const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 /// The settings that the status shows.
 #[derive(Clone, Default, Debug)]
 pub struct ReportedSettings {
+    /// The settings that should be equal on all nodes, by key.
+    pub common: Value,
     /// The minimum number of voters per group.
     pub min_size: usize,
     /// The number of voters that every group should have.
@@ -67,7 +69,7 @@ pub fn paths() -> Value {
         "description": "The nodes that make no progress, each with `node`, `text` and possibly `group`.",
     });
     let held_level = json!({ "type": ["integer", "null"], "description": "The feature level that the node holds." });
-    let schema = json!({
+    let mut schema = json!({
         "type": "object",
         "required": ["cluster", "node", "draining", "replicas", "min_size", "policy", "disk_full", "problem"],
         "properties": {
@@ -153,6 +155,10 @@ pub fn paths() -> Value {
             },
         },
     });
+    schema["properties"]["settings"] =
+        json!({ "type": "object", "description": "The settings that should be equal on all nodes, by key." });
+    schema["properties"]["incoming"] =
+        json!({ "type": "integer", "description": "The number of replicas that the node is receiving." });
     json!({ "/v1/status": { "get": {
         "summary": "Returns the status of this node and its replicas.",
         "responses": { "200": {
@@ -268,6 +274,8 @@ pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>
     });
     // The macro would copy every replica.
     status["replicas"] = replicas.into();
+    status["settings"] = serving.settings.common.clone();
+    status["incoming"] = view.load.incoming.into();
     status
 }
 
@@ -302,6 +310,13 @@ fn hot_spot(replica: &ReplicaView) -> Option<Value> {
 }
 
 fn decision(record: &DecisionRecord) -> Value {
+    let obstacle = match &record.proposal.reason {
+        Reason::NoCandidate { obstacle, .. } => Some(obstacle.name()),
+        reason @ (Reason::TooSmall { .. } | Reason::NoMajorityLeft | Reason::LowersTolerance { .. }) => {
+            Some(reason.name())
+        }
+        _ => None,
+    };
     json!({
         "group": record.group.to_string(),
         "at_ms": milliseconds(record.at),
@@ -309,6 +324,7 @@ fn decision(record: &DecisionRecord) -> Value {
         "detail": detail(&record.proposal.action),
         "reason": record.proposal.reason.name(),
         "text": record.proposal.reason.to_string(),
+        "obstacle": obstacle,
         "outcome": record.outcome,
     })
 }

@@ -77,8 +77,11 @@ pub enum Domain {
 pub fn weakened(before: &[Location<'_>], after: &[Location<'_>]) -> Option<(Domain, usize)> {
     [Domain::Zone, Domain::Host].into_iter().find_map(|domain| {
         let largest = |voters: &[Location<'_>]| {
-            let each = voters.iter().map(|voter| voter.crowding(voters.iter().copied()));
-            each.map(|count| if domain == Domain::Zone { count.zone } else { count.host }).zip(0_usize..).max()
+            let each = voters.iter().map(|voter| match domain {
+                Domain::Zone => voter.crowding(voters.iter().copied().filter(|other| other.has_zone())).zone,
+                Domain::Host => voter.crowding(voters.iter().copied()).host,
+            });
+            each.zip(0_usize..).max()
         };
         let ((old, _), (new, index)) = (largest(before)?, largest(after)?);
         let is_critical = new > 1 && 2 * new >= after.len();

@@ -31,7 +31,7 @@ struct SizeLimit {
     min_size: Option<usize>,
 }
 
-/// Fetches `policy.min_size` from the group's leader.
+/// Returns the highest `policy.min_size` of any node. Fails unless the group's leader replies.
 pub(super) async fn fetch_min_size(
     admin: &Admin,
     view: &ClusterView,
@@ -42,5 +42,5 @@ pub(super) async fn fetch_min_size(
     let status = admin.client.node_status(leader, Some(STATUS_TIMEOUT)).await.map_err(|_| unknown())?;
     let sizes: SizeLimit = serde_json::from_str(&status).map_err(|_| unknown())?;
     // Older releases do not report `min_size`.
-    Ok(sizes.min_size)
+    Ok(view.capacities().values().filter_map(|node| node.min_size).chain(sizes.min_size).max())
 }

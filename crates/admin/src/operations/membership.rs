@@ -3,6 +3,7 @@
 use crate::cluster_view::ClusterView;
 use crate::operations::checks::{STATUS_TIMEOUT, available_group, fetch_min_size};
 use crate::operations::execution::execute;
+use crate::operations::placement::{Planner, voters_without};
 use crate::request::{OperationRequest, group_id, node_id};
 use crate::response::{conflict, malformed, retryable_conflict, unknown_node};
 use crate::state::Admin;
@@ -58,10 +59,13 @@ pub(crate) async fn members(
     if let Some(full) = first_with_full_disk(&admin.client, &add).await {
         return Err(retryable_conflict(format!("the disk of node {full} is full")));
     }
-    let plan = json!({
+    let (mut planner, descriptor) = (Planner::new(&view), available_group(&view, group)?);
+    planner.review(descriptor, &[voters_without(descriptor, &remove), add.clone()].concat())?;
+    let mut plan = json!({
         "group": group.to_string(), "dry_run": dry_run, "configuration_version": version.0, "add": id_strings(&add),
         "remove": id_strings(&remove), "members": id_strings(&after),
     });
+    planner.add_warnings(&mut plan);
     let (client, timeout) = (admin.client.clone(), admin.timeout(dry_run));
     let request = async move {
         let options = MembersOptions { version: Some(version), dry_run, timeout: Some(timeout) };
@@ -144,7 +148,7 @@ fn members_after(
     Ok(after)
 }
 
-/// Rejects a change that shrinks a group below the leader's `policy.min_size`. A group that is already too small may
+/// Rejects a change that shrinks a group below the highest `policy.min_size`. A group that is already too small may
 /// still swap members. Dead voters may always be removed, because they add no fault tolerance.
 async fn check_size_after_change(
     admin: &Admin,

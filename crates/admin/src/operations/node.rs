@@ -1,7 +1,10 @@
 //! Admin operations on a node: drain, undrain and remove.
 
 use crate::cluster_view::ClusterView;
+use crate::node_status::NodeStatus;
+use crate::operations::checks::STATUS_TIMEOUT;
 use crate::operations::execution::run_to_completion;
+use crate::operations::placement::Planner;
 use crate::request::{OperationRequest, node_id};
 use crate::response::{conflict, json_response, retryable_conflict, unknown_node};
 use crate::state::Admin;
@@ -9,14 +12,17 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use scatter_client::{AdminError, Client, MembersOptions, NewMember, Reason};
 use scatter_protocol::group::Descriptor;
+use scatter_protocol::placement::{Need, Obstacle};
 use scatter_protocol::types::{ConfigurationVersion, GroupId, NodeId};
 use scatter_service::Problem;
 use scatter_wire::NodeState;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+/// The interval at which a removal asks a busy node whether it can receive another replica.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The body of `POST /v1/nodes/{id}/drain`.
 #[derive(Deserialize, Default)]
@@ -80,6 +86,9 @@ async fn set_draining(admin: &Arc<Admin>, id: &str, dry_run: bool, drain: Drain)
     if drain == Drain::UntilRestart {
         plan["until_restart"] = true.into();
     }
+    if on {
+        predict_drain(&view, node, &groups).add_warnings(&mut plan);
+    }
     if dry_run {
         return Ok(json_response(&plan));
     }
@@ -128,29 +137,40 @@ pub(crate) async fn remove(
         let text = format!("node {node} is unreachable, but gossip has not declared it dead yet: retry later");
         return Err(retryable_conflict(text));
     }
-    // For each group, choose the eligible node with the fewest replicas as the replacement. A node's count includes the
-    // replicas that earlier iterations of this loop assigned to it.
-    let mut changes: Vec<Replacement> = Vec::new();
-    let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let (mut planner, mut changes, mut blocked) = (Planner::new(&view), Vec::new(), Vec::new());
     for group in &groups {
-        let replicas = |node: &NodeId| view.replica_count(*node) + given.get(node).unwrap_or(&0);
-        let to = replacements(&view, group).into_iter().min_by_key(replicas);
+        let to = match is_voter(group, node).then(|| planner.replace(group, node, Need::Repair)).transpose() {
+            Ok(to) => to,
+            Err(Obstacle::NoNode) => {
+                planner.warn(group.group, format!("the voter is not replaced, because {}", Obstacle::NoNode));
+                None
+            }
+            Err(obstacle) => {
+                planner.warn(group.group, format!("the node stays a member, because {obstacle}"));
+                blocked.push((group.group, obstacle));
+                continue;
+            }
+        };
         let new_member = to.and_then(|node| Some(NewMember { node, address: view.peer_address(node)? }));
-        new_member.iter().for_each(|member| *given.entry(member.node).or_default() += 1);
         changes.push(Replacement { group: group.group, version: group.configuration.version, new_member });
+    }
+    if let Some((group, obstacle)) = blocked.first().filter(|_| changes.is_empty()) {
+        return Err(retryable_conflict(format!("node {node} cannot be replaced in group {group}: {obstacle}")));
     }
     let shown = changes.iter().map(|change| {
         let replaced_by = change.new_member.as_ref().map(|member| member.node.to_string());
         json!({ "group": change.group.to_string(), "replaced_by": replaced_by })
     });
-    let plan = json!({ "node": node.to_string(), "dry_run": dry_run, "changes": shown.collect::<Vec<_>>() });
+    let mut plan = json!({ "node": node.to_string(), "dry_run": dry_run, "changes": shown.collect::<Vec<_>>() });
+    planner.add_warnings(&mut plan);
     if dry_run {
         return Ok(json_response(&plan));
     }
     tracing::info!(%node, "remove requested");
     let entry_id = admin.history().record_node_operation("remove", plan.clone());
     let (client, timeout) = (admin.client.clone(), admin.operation_timeout);
-    run_to_completion(&admin, entry_id, async move { replace_all(&client, node, changes, timeout).await }).await?;
+    run_to_completion(&admin, entry_id, async move { replace_all(&client, node, changes, blocked, timeout).await })
+        .await?;
     Ok(json_response(&plan))
 }
 
@@ -164,16 +184,24 @@ struct Replacement {
 }
 
 /// Applies the replacements in sequence, with `timeout` for all of them together. A failure in one group does not stop
-/// the others.
+/// the others. The `blocked` groups count as failed.
 async fn replace_all(
     client: &Client,
     node: NodeId,
     changes: Vec<Replacement>,
+    blocked: Vec<(GroupId, Obstacle)>,
     timeout: Duration,
 ) -> Result<String, AdminError> {
-    let (deadline, all) = (Instant::now() + timeout, changes.len());
-    let mut failed: Vec<(GroupId, AdminError)> = Vec::new();
+    let (deadline, all) = (Instant::now() + timeout, changes.len() + blocked.len());
+    let refused = |obstacle: Obstacle| AdminError::Refused { reason: Reason::Unavailable(obstacle.to_string()) };
+    let mut failed: Vec<_> = blocked.into_iter().map(|(group, obstacle)| (group, refused(obstacle))).collect();
     for Replacement { group, version, new_member } in changes {
+        if let Some(to) = &new_member
+            && let Err(obstacle) = wait_while_busy(client, to.node, group, deadline).await
+        {
+            failed.push((group, refused(obstacle)));
+            continue;
+        }
         let left = deadline.saturating_duration_since(Instant::now());
         let add = new_member.into_iter().collect();
         let options = MembersOptions { version: Some(version), dry_run: false, timeout: Some(left) };
@@ -190,6 +218,20 @@ async fn replace_all(
     }
     let text = format!("removed the node from {done} of {all} groups; the change of group {group} failed: {error}");
     Err(AdminError::Unknown { reason: Reason::Conflict(text) })
+}
+
+/// Waits until `node` can receive another replica. Naming a group keeps the node's status short.
+async fn wait_while_busy(client: &Client, node: NodeId, group: GroupId, deadline: Instant) -> Result<(), Obstacle> {
+    let mut outcome = Ok(());
+    while Instant::now() < deadline {
+        let status = NodeStatus::fetch_group(client, node, group, STATUS_TIMEOUT).await;
+        if status.is_none_or(|status| !status.capacity().is_busy) {
+            return Ok(());
+        }
+        outcome = Err(Obstacle::Busy(node));
+        tokio::time::sleep(BUSY_POLL_INTERVAL).await;
+    }
+    outcome
 }
 
 const fn is_refused(error: &AdminError) -> bool {
@@ -215,11 +257,24 @@ fn groups_on(view: &ClusterView, node: NodeId) -> Vec<&Arc<Descriptor>> {
     view.descriptors().filter(|group| group.configuration.member(node).is_some()).collect()
 }
 
-/// Returns the live nodes that are not members of `group`.
-fn replacements(view: &ClusterView, group: &Descriptor) -> Vec<NodeId> {
-    let alive = |node: &NodeId| view.state(*node) == Some(NodeState::Alive);
-    let is_new = |node: &NodeId| group.configuration.member(*node).is_none();
-    view.node_ids().into_iter().filter(|node| alive(node) && is_new(node)).collect()
+/// Plans the moves that the policies will make for a drain, in order to warn of waits and of a worse spread.
+fn predict_drain<'a>(view: &'a ClusterView, node: NodeId, groups: &[&Arc<Descriptor>]) -> Planner<'a> {
+    let mut planner = Planner::new(view);
+    let is_off = view.capacities().values().all(|node| node.ignores_drains);
+    let is_degraded = view.capacities().get(&node).is_some_and(|node| node.is_degraded);
+    let need = if is_degraded { Need::Repair } else { Need::Drain };
+    for group in groups.iter().filter(|group| is_voter(group, node)) {
+        if is_off {
+            planner.warn(group.group, "the drain waits, because `policy.resilience` is off".to_owned());
+        } else if let Err(obstacle) = planner.replace(group, node, need) {
+            planner.warn(group.group, format!("the drain waits, because {obstacle}"));
+        }
+    }
+    planner
+}
+
+fn is_voter(group: &Descriptor, node: NodeId) -> bool {
+    group.configuration.voters().any(|voter| voter.node == node)
 }
 
 fn names(groups: &[&Arc<Descriptor>]) -> Vec<Value> {

@@ -3,6 +3,7 @@
 use crate::cluster_view::ClusterView;
 use crate::operations::checks::{available_group, check_available, fetch_min_size};
 use crate::operations::execution::execute;
+use crate::operations::placement::{Planner, voters_without};
 use crate::request::{OperationRequest, group_id, parse_boundary};
 use crate::response::{conflict, malformed, retryable_conflict, to_problem};
 use crate::state::Admin;
@@ -14,7 +15,7 @@ use scatter_protocol::types::{GroupId, NodeId, RangeVersion};
 use scatter_service::Problem;
 use scatter_wire::ReplicaRole;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,11 +133,14 @@ pub(crate) async fn merge(
         Some(leader) => admin.reports_version(leader).await?,
         None => false,
     };
-    let plan = json!({
+    let mut plan = json!({
         "group": group.to_string(), "dry_run": dry_run, "range_version": options.range_version.map(|version| version.0),
         "side": side_name(side),
         "loser": source.map(|(group, _)| group.to_string()), "loser_version": source.map(|(_, version)| version.0),
     });
+    if let Some((source, _)) = source {
+        review_alignment(&view, group, source, &mut plan)?;
+    }
     let client = admin.client.clone();
     let request = async move {
         let reply = match source.filter(|_| supports_expected_source) {
@@ -168,11 +172,12 @@ pub(crate) async fn repartition(
         available_group(&view, group)?;
     }
     check_size_after_transfer(&admin, &view, shift.gainer, shift.loser).await?;
-    let plan = json!({
+    let mut plan = json!({
         "group": group.to_string(), "dry_run": dry_run, "range_version": options.range_version.map(|version| version.0),
         "boundary": boundary.to_string(), "side": side_name(side),
         "gainer": shift.gainer.to_string(), "loser": shift.loser.to_string(),
     });
+    review_alignment(&view, shift.gainer, shift.loser, &mut plan)?;
     let affected = AffectedGroups::new(&view, &[shift.gainer, shift.loser]);
     let client = admin.client.clone();
     let request = async move {
@@ -255,6 +260,15 @@ const fn side_name(side: Side) -> &'static str {
         Side::Predecessor => "predecessor",
         Side::Successor => "successor",
     }
+}
+
+/// Checks the move of the source group to the nodes of the target group, and adds any warnings to `plan`.
+fn review_alignment(view: &ClusterView, target: GroupId, source: GroupId, plan: &mut Value) -> Result<(), Problem> {
+    let Some((target, source)) = view.descriptor(target).zip(view.descriptor(source)) else { return Ok(()) };
+    let mut planner = Planner::new(view);
+    planner.review(source, &voters_without(target, &[]))?;
+    planner.add_warnings(plan);
+    Ok(())
 }
 
 /// Rejects a range transfer that would shrink the source group below `policy.min_size`. The source group can shrink

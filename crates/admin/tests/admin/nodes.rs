@@ -99,3 +99,55 @@ async fn removes_only_dead_or_empty_nodes() {
     };
     assert_eq!((add, remove), (&vec![NewMember { node: NodeId(4), address }], &vec![NodeId(2)]));
 }
+
+/// Starts voters on the hosts a, b and c, and the spare nodes 4 and 5 on a and c. Node 5 also reports `fields`.
+async fn on_three_hosts(fields: &str) -> Admin {
+    let admin = Admin::start().await;
+    for (node, host, fields) in [(1, "a", ""), (2, "b", ""), (3, "c", ""), (4, "A", ""), (5, "c", fields)] {
+        if node > 3 {
+            let address = admin.cluster.run_node(NodeId(node), &format!("{}:0", admin.cluster.host)).await;
+            admin.cluster.add_non_member(node, &address);
+        }
+        admin.cluster.extra_status.lock().insert(NodeId(node), format!(r#","node":{{"host":"{host}"}}{fields}"#));
+    }
+    admin
+}
+
+const NO_ROOM: &str = r#","disk":{"bytes":100,"available_bytes":7}"#;
+
+fn assert_warns(plan: &Value, text: &str) {
+    let warning = plan["warnings"][0].as_str().unwrap_or_default();
+    assert!(warning.contains(text) && warning.is_empty() == text.is_empty(), "{plan}");
+}
+
+#[tokio::test]
+async fn drains_and_removals_keep_the_spread_or_name_the_cause() {
+    let busy = r#","incoming":2,"settings":{"policy.max_incoming_per_node":2}"#;
+    for (fields, to, warning) in [("", 5, ""), (busy, 5, "5 is busy"), (NO_ROOM, 4, "5 has no room")] {
+        let admin = on_three_hosts(fields).await;
+        assert_warns(&admin.post(&format!("/v1/nodes/{}/drain?dry_run=true", id(3)), "").await.1, warning);
+        admin.cluster.kill(3).await;
+        admin.cluster.set_state(3, NodeState::Dead);
+        let path = format!("/v1/nodes/{}/remove?dry_run=true", id(3));
+        let (_, plan) = admin.post(&path, "").await;
+        assert_eq!(plan["changes"][0]["replaced_by"], id(to), "{plan}");
+        assert_warns(&plan, warning);
+        admin.cluster.extra_status.lock().extend([4, 5].map(|node| (NodeId(node), NO_ROOM.to_owned())));
+        let (status, problem) = admin.post(&path, "").await;
+        assert!(status == StatusCode::CONFLICT && problem.to_string().contains("no room"), "{problem}");
+    }
+}
+
+#[tokio::test]
+async fn an_explicit_choice_works_with_a_warning_if_the_copy_fits() {
+    let (admin, path) = (on_three_hosts(NO_ROOM).await, format!("/v1/groups/{GROUP}/members"));
+    let (status, problem) = admin.post(&path, r#"{"add":["5"],"remove":["3"]}"#).await;
+    assert!(status == StatusCode::CONFLICT && problem.to_string().contains("no room"), "{problem}");
+    for (query, leaves, warning) in [("?dry_run=true", "1", ""), ("?dry_run=true", "3", "host a"), ("", "3", "host a")]
+    {
+        let body = json!({ "add": ["4"], "remove": [leaves] }).to_string();
+        let (status, plan) = admin.post(&format!("{path}{query}"), body).await;
+        assert_eq!(status, StatusCode::OK, "{plan}");
+        assert_warns(&plan, warning);
+    }
+}

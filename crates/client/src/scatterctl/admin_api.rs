@@ -1,7 +1,7 @@
 //! Helpers for sending requests to the admin server and reading its JSON replies.
 
 use crate::error::Failure;
-use crate::output::cell;
+use crate::output::{cell, print_stderr};
 use crate::remote::{Remote, encoded};
 use crate::server::Effect;
 use reqwest::RequestBuilder;
@@ -25,6 +25,13 @@ async fn document(remote: &Remote, request: RequestBuilder, effect: Effect, fiel
         return Err(remote.foreign(answer.status, &answer.headers, effect));
     }
     Ok(document)
+}
+
+/// Prints the warnings in the plan of an admin operation.
+pub(crate) fn print_warnings(plan: &Value) {
+    for warning in list(plan, "warnings") {
+        print_stderr(&format!("warning: {}", cell(warning)));
+    }
 }
 
 pub(crate) fn list<'v>(value: &'v Value, name: &str) -> &'v [Value] {

@@ -9,6 +9,7 @@ mod lifetimes;
 mod links;
 mod load;
 mod loss_model;
+mod placement;
 mod releases;
 mod replicas;
 mod restore_points;
@@ -52,6 +53,9 @@ const WARNING_KINDS: &[&str] = &[
     degraded::KIND,
     domains::HOST_KIND,
     domains::ZONE_KIND,
+    domains::MISSING_KIND,
+    placement::BLOCKED_KIND,
+    placement::SETTINGS_KIND,
     founders::KIND,
     lifetimes::KIND,
     releases::KIND,
@@ -168,6 +172,9 @@ async fn examine(
     replicas::check_overdue(statuses, notes);
     releases::check_held_level(statuses, notes);
     domains::check(groups, nodes, notes);
+    domains::check_names(nodes, notes);
+    placement::check_settings(statuses, notes);
+    placement::check_waiting(nodes, statuses, notes);
     founders::check(nodes, statuses, notes);
     seeds::check(&health, notes);
     ring_size::check(groups, notes);

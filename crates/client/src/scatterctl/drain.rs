@@ -1,6 +1,6 @@
 //! `scatterctl drain`: drains one node, or the nodes on the pods that a StatefulSet scale-down will remove.
 
-use crate::admin_api::{execute, list, query};
+use crate::admin_api::{execute, list, print_warnings, query};
 use crate::arguments::{Drain, NodeOperation};
 use crate::connections::Connections;
 use crate::error::{Exit, Failure};
@@ -94,7 +94,7 @@ async fn drain_pods(
     if arguments.dry_run {
         for node in targets.iter().filter(|node| node.is_reachable()) {
             let path = format!("/v1/nodes/{}/drain?dry_run=true", encoded(node.id.as_bytes()));
-            query(&remote, remote.post(&path, &until_restart()), "node").await?;
+            print_warnings(&query(&remote, remote.post(&path, &until_restart()), "node").await?);
         }
         return print_nodes(output, &targets, "would be drained");
     }
@@ -258,7 +258,7 @@ async fn drain_all(remote: &Remote, nodes: &[DrainTarget]) -> Result<(), Failure
 
 async fn send_operation(remote: &Remote, node: &DrainTarget, what: &str, body: &Value) -> Result<Value, Failure> {
     let path = format!("/v1/nodes/{}/{what}", encoded(node.id.as_bytes()));
-    execute(remote, remote.post(&path, body), "node").await
+    execute(remote, remote.post(&path, body), "node").await.inspect(print_warnings)
 }
 
 /// Waits until all selected nodes are drained, and prints the progress. With `--pods`, a node that restarts is drained

@@ -1,6 +1,6 @@
 //! The commands that change the members or leaders of groups, including node removal and unsafe recovery.
 
-use crate::admin_api::{execute, group_path, list, pin_from_plan, query};
+use crate::admin_api::{execute, group_path, list, pin_from_plan, print_warnings, query};
 use crate::arguments::{Members, Migrate, NodeOperation, Recover, TransferLeader};
 use crate::error::{Exit, Failure};
 use crate::output::{Output, cell, confirm};
@@ -27,6 +27,7 @@ async fn plan_change(remote: &Remote, output: &Output, arguments: &Members) -> R
     }
     let path = group_path(&arguments.group, "members?dry_run=true");
     let plan = query(remote, remote.post(&path, &body), "group").await?;
+    print_warnings(&plan);
     let after = list(&plan, "members").iter().map(cell).collect::<Vec<_>>().join(" ");
     if arguments.dry_run {
         return output.show(&plan, &format!("the members would be {after}")).map(|()| None);
@@ -128,6 +129,7 @@ pub(crate) async fn run_node_operation(
 ) -> Result<Option<Value>, Failure> {
     let path = format!("/v1/nodes/{}/{what}", encoded(arguments.node.as_bytes()));
     let plan = query(remote, remote.post(&format!("{path}?dry_run=true"), body), "node").await?;
+    print_warnings(&plan);
     let count = list(&plan, "groups").len() + list(&plan, "changes").len();
     if arguments.dry_run {
         if output.is_json() {

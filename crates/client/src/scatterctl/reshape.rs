@@ -1,6 +1,6 @@
 //! `scatterctl split`, `merge` and `repartition`.
 
-use crate::admin_api::{execute, group_path, pin_from_plan, query, range};
+use crate::admin_api::{execute, group_path, pin_from_plan, print_warnings, query, range};
 use crate::arguments::{Merge, PositionOptions, Repartition, ReshapeOptions, Side, Split};
 use crate::error::{Exit, Failure};
 use crate::output::{Output, cell, confirm};
@@ -43,6 +43,7 @@ async fn reshape(
 ) -> Result<(), Failure> {
     if options.dry_run || !options.yes {
         let plan = query(remote, remote.post(&format!("{path}?dry_run=true"), &body), "group").await?;
+        print_warnings(&plan);
         if options.dry_run {
             return output.show(&plan, &describe(&plan));
         }
@@ -55,6 +56,9 @@ async fn reshape(
         }
     }
     let done = execute(remote, remote.post(path, &body), "group").await?;
+    if options.yes {
+        print_warnings(&done);
+    }
     output.done(&done, "done")
 }
 

@@ -78,6 +78,7 @@ impl Driver {
             operations_permille: u32::try_from(permille).unwrap_or(u32::MAX),
             blocked: self.policy_runner.runner.blocked(),
             balancing: self.policy_runner.runner.balancing(),
+            incoming: self.node.incoming(),
         }
     }
 }

@@ -91,7 +91,8 @@ impl Driver {
             // the policies would move replicas off a node that might only be restarting.
             draining: self.draining || is_failing || lacks_space || self.phase == Phase::Stopping,
             full,
-            degraded: is_slow && self.policy_runner.runner.settings.switches.leaders,
+            // The drain of a degraded node does not wait for room in its zone, which a failing disk cannot afford.
+            degraded: is_failing || is_slow && self.policy_runner.runner.settings.switches.leaders,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
             joining: count(&["joining"]),
             leaders: count(&["leader"]),
@@ -99,6 +100,9 @@ impl Driver {
             usage,
         };
         gossip.exchange(crate::clock::instant(), &self.serving, own, &round_trips);
+        if let Some(drift_ppm) = gossip.engine().max_drift_ppm() {
+            self.node.note_clock_drift(drift_ppm);
+        }
         let lowest = self.serving.groups.load().iter().map(|replica| replica.level).min();
         self.node.note_cluster_level(gossip.common_level(crate::clock::instant(), lowest));
     }

@@ -308,6 +308,36 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl nodes",
     ),
     (
+        "placement_blocked",
+        "The replicas stay where they are until the cause is removed.",
+        "Free or add disk space, raise the limit, or start a node in the same zone. See all waiting groups:",
+        "scatterctl operations",
+    ),
+    (
+        "settings_differ",
+        "These settings should be equal on all nodes. Until they are, groups get the highest size that any node wants.",
+        "Finish the rolling change, or correct the setting and restart the node. Find its address:",
+        "scatterctl nodes",
+    ),
+    (
+        "missing_domain",
+        "The node could fail together with any other, so it receives replicas only if no other node suits.",
+        "Add the setting, and restart the node. Find its address:",
+        "scatterctl nodes",
+    ),
+    (
+        "lone_zone",
+        "A misspelt name counts as a further zone, so two voters of a group could share a real one.",
+        "Check the node's `node.zone`. See the zones:",
+        "scatterctl nodes",
+    ),
+    (
+        "placement_waiting",
+        "Groups wait for the node that keeps their voters in different zones and on different hosts.",
+        "Wait: they continue when that node is ready. Watch the progress:",
+        "scatterctl operations",
+    ),
+    (
         "short_lifetimes",
         "A group that loses its majority for good needs an unsafe recovery. Nodes that fail together raise the risk.",
         "Change the settings on all nodes and restart them one at a time. Check the group sizes:",

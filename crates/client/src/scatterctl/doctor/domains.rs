@@ -2,22 +2,46 @@
 //!
 //! The warning does not change the exit code, because a trial on one host is healthy.
 
-use super::Findings;
+use super::{Findings, is_reachable};
 use crate::admin_api::list;
 use crate::output::cell;
+use scatter_protocol::placement::{DEFAULT_ZONE, canonical};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 pub(super) const HOST_KIND: &str = "majority_on_host";
 pub(super) const ZONE_KIND: &str = "majority_in_zone";
+pub(super) const MISSING_KIND: &str = "missing_domain";
+const LONE_KIND: &str = "lone_zone";
 
-/// The default of `node.zone`, which says nothing about where a node runs.
-const DEFAULT_ZONE: &str = "default";
+/// A cluster needs this many zones to survive the loss of one, however few nodes they have.
+const NEEDED_ZONES: usize = 3;
+
+/// Names the nodes that lack a zone or host although most have one, and those whose zone may be misspelt.
+pub(super) fn check_names(nodes: &[Value], notes: &mut Findings) {
+    // The host of a node is unknown unless it has sent its status, which includes the version.
+    let nodes: Vec<&Value> = nodes.iter().filter(|node| is_reachable(node) && node["version"].is_string()).collect();
+    for (field, unnamed) in [("host", ""), ("zone", DEFAULT_ZONE)] {
+        let mut domains: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for node in &nodes {
+            domains.entry(canonical(node[field].as_str().unwrap_or_default())).or_default().push(cell(&node["id"]));
+        }
+        let missing = ["", unnamed].map(|name| domains.remove(name).unwrap_or_default()).concat();
+        for id in missing.iter().filter(|_| 2 * missing.len() < nodes.len()) {
+            notes.add(MISSING_KIND, format!("node {id} has no `node.{field}`, unlike most nodes"), None, Some(id));
+        }
+        let has_spare_zone = field == "zone" && domains.len() > NEEDED_ZONES;
+        domains.retain(|_, ids| has_spare_zone && ids.len() == 1);
+        for (zone, ids) in domains.iter().filter(|_| 2 * domains.len() < nodes.len()) {
+            notes.add(LONE_KIND, format!("node {} is the only node in zone {zone}", ids[0]), None, Some(&ids[0]));
+        }
+    }
+}
 
 /// Adds a note for each host and zone on which groups depend. `nodes` comes from `/v1/nodes`.
 pub(super) fn check(groups: &[Value], nodes: &[Value], notes: &mut Findings) {
     for (kind, field, unnamed) in [(HOST_KIND, "host", ""), (ZONE_KIND, "zone", DEFAULT_ZONE)] {
-        let named = nodes.iter().filter_map(|node| Some((node["id"].as_str()?, node[field].as_str()?)));
+        let named = nodes.iter().filter_map(|node| Some((node["id"].as_str()?, canonical(node[field].as_str()?))));
         let domains = named.filter(|(_, name)| !name.is_empty() && *name != unnamed).collect();
         let mut affected: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for group in groups {
@@ -36,7 +60,7 @@ pub(super) fn check(groups: &[Value], nodes: &[Value], notes: &mut Findings) {
 }
 
 /// Returns the domains that hold several voters of the group, and at least half of them.
-fn critical_domains<'a>(group: &Value, domains: &BTreeMap<&str, &'a str>) -> Vec<&'a str> {
+fn critical_domains<'a>(group: &Value, domains: &'a BTreeMap<&str, String>) -> Vec<&'a str> {
     let voters: Vec<&Value> = list(group, "members").iter().filter(|member| member["role"] != "learner").collect();
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for domain in voters.iter().filter_map(|voter| domains.get(voter["node"].as_str()?)) {
@@ -61,8 +85,24 @@ mod tests {
     }
 
     #[test]
+    fn names_nodes_with_a_missing_or_unusual_zone() {
+        for (zones, expected) in [
+            ("a b default", "2"),
+            ("a default default", ""),
+            ("a a b b c c cc", "6"),
+            ("a A b b c", ""),
+            ("a b c d", ""),
+        ] {
+            let node = |(id, zone): (usize, &str)| json!({ "id": id.to_string(), "zone": zone, "version": "1" });
+            let mut notes = Findings::default();
+            check_names(&Vec::from_iter(zones.split(' ').enumerate().map(node)), &mut notes);
+            assert_eq!(notes.0.into_values().flat_map(|note| note.nodes).collect::<String>(), expected, "{zones}");
+        }
+    }
+
+    #[test]
     fn warns_if_one_domain_is_needed_for_a_majority() {
-        assert_eq!(notes("host", &["x", "x", "y"]), ["group g loses its majority if host x fails"]);
+        assert_eq!(notes("host", &["x", "X\r", "y"]), ["group g loses its majority if host x fails"]);
         assert_eq!(notes("zone", &["a", "b", "b", "c"]), ["group g loses its majority if zone b fails"]);
         for places in [&["a"][..], &["a", "b", "c"], &["a", "a", "b", "b", "c"], &["", "", ""], &[DEFAULT_ZONE; 3]] {
             assert!(notes("zone", places).is_empty(), "{places:?}");
