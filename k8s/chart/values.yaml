@@ -39,7 +39,7 @@ node:
     digest: ""
   # Settings of scatter-node, such as `policy: {split: false}`. A change causes a rolling restart. The chart sets the
   # addresses, the data directory, the zone, the host, `http.linger_ms` (5000) and the cache size (a quarter of the
-  # memory). `cluster: {max_feature_level: 7}` keeps a rollback possible during an upgrade.
+  # memory). `cluster: {max_feature_level: 8}` keeps a rollback possible during an upgrade.
   config: {}
   storage:
     # Size of each node's volume. To expand volumes later, see docs/how-to/kubernetes.md.
@@ -56,10 +56,17 @@ node:
     enabled: true
     # Time limit of the drain. Helm's own --timeout (default 5m) also applies.
     timeout: 4m30s
+  # A job refuses an upgrade that restarts nodes unless any one node may stop. `helm upgrade --no-hooks` skips it.
+  okToStop:
+    # Runs the job. Set it in production. It needs the admin server and at least three nodes.
+    enabled: false
+    # How long the job waits for the cluster to become healthy.
+    timeout: 2m
   # Requires an even spread over hosts: a pod stays pending rather than share a host while another host has no node.
   spreadHosts: true
   # Minimum number of hosts for the nodes. Set 3 in production: a pod then stays pending until a third host exists,
-  # instead of putting a majority on one host. Needs `spreadHosts`.
+  # instead of putting a majority on one host. More than three nodes then need a fourth host for `kubectl drain`.
+  # Needs `spreadHosts`.
   minHosts: 1
   # Labels for the pods.
   podLabels: {}
@@ -174,7 +181,7 @@ admin:
   # Like `node.merge`, for Deployment, Service, NetworkPolicy, ServiceMonitor.
   merge: {}
 
-# scatterctl drains nodes before an upgrade, and runs `helm test`. Backups use the same image.
+# scatterctl checks and drains nodes before an upgrade, and runs `helm test`. Backups use the same image.
 ctl:
   image:
     # The image's name in the registry.

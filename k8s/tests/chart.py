@@ -55,9 +55,12 @@ def modes(tls: str, auth: str) -> dict:
 
 UNPROTECTED, PERMISSIVE, SECURED = modes("off", "off"), modes("allow", "observe"), modes("require", "on")
 
+PRODUCTION_VALUES = yaml.safe_load((CHART / "values-production.yaml").read_text())
+
 PRODUCTION = {
     "image": {"registry": "registry.example.com/data", "pullSecrets": ["registry"]},
     "node": {
+        **PRODUCTION_VALUES["node"],
         "replicas": 5,
         "storage": {"size": "500Gi", "class": "fast"},
         "resources": {"requests": {"cpu": "2", "memory": "8Gi"}, "limits": {"memory": "8Gi"}},

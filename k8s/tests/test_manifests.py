@@ -1,6 +1,8 @@
 """Tests the generated manifests and their kustomize overlays."""
 
+import math
 import os
+import re
 import subprocess
 
 import kubernetes_validate
@@ -53,6 +55,16 @@ def test_overlays_apply_their_patches() -> None:
         assert container["resources"]["limits"]["memory"] == memory
         assert {"SCATTER_PEER__ADVERTISE", "SCATTER_NODE__ZONE"} <= {variable["name"] for variable in container["env"]}
     assert len(of_kind(built("production"), "ServiceMonitor")) == 3
+
+
+def test_production_can_drain_one_of_the_hosts_that_it_asks_for() -> None:
+    (asked,) = re.findall(r"at least (\w+) hosts", (MANIFESTS / "production/kustomization.yaml").read_text())
+    (item,) = of_kind(built("production"), "StatefulSet")
+    nodes, spread = item["spec"]["replicas"], pod_template(item)["spec"]["topologySpreadConstraints"][0]
+    # Below `minDomains`, each host takes one pod. A pending pod would use up the disruption budget.
+    assert {"three": 3, "four": 4, "five": 5}[asked] - 1 >= spread["minDomains"]
+    assert (spread["maxSkew"], spread["nodeTaintsPolicy"]) == (1, "Honor")
+    assert math.ceil(nodes / spread["minDomains"]) < nodes / 2, "a host can get a majority"
 
 
 def test_production_is_secure_and_contains_no_secret() -> None:

@@ -25,6 +25,9 @@ node:
   drain:
     enabled: true
     timeout: 4m30s
+  okToStop:
+    enabled: false
+    timeout: 2m
   spreadHosts: true
   minHosts: 1
   podLabels: {}

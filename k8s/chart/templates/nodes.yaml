@@ -1,6 +1,22 @@
 {{- include "scatter.objects" (list . "node" "StatefulSet" "Service" "PodDisruptionBudget" "NetworkPolicy" "ServiceMonitor") }}
 
 {{- define "scatter.node.StatefulSet" -}}
+{{- $nodes := fromYaml (include "scatter.node.workload" .) }}
+{{- if .Values.node.okToStop.enabled }}
+{{- $annotations := dict "scatter.internal/pods" (include "scatter.node.podsHash" .) }}
+{{- $_ := merge $nodes (dict "metadata" (dict "annotations" $annotations)) }}
+{{- end }}
+{{- toYaml $nodes }}
+{{- end }}
+
+{{/* A hash of the fields whose change restarts nodes. The API server adds defaults, so they cannot be compared. */}}
+{{- define "scatter.node.podsHash" -}}
+{{- $nodes := fromYaml (include "scatter.node.workload" .) }}
+{{- include "scatter.overlay" (list $nodes (.Values.node.merge.StatefulSet | default dict)) }}
+{{- pick $nodes.spec "template" "updateStrategy" | toJson | sha256sum }}
+{{- end }}
+
+{{- define "scatter.node.workload" -}}
 {{- if gt (int .Values.node.founders) (int .Values.node.replicas) }}
 {{- fail (printf "node.founders (%d) is above node.replicas (%d): bootstrap would wait for nodes that do not exist" (int .Values.node.founders) (int .Values.node.replicas)) }}
 {{- end }}

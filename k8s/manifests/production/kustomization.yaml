@@ -1,5 +1,10 @@
-# Five nodes on at least three hosts, with fast volumes and objects for the Prometheus operator. Before you apply this
+# Five nodes on at least four hosts, with fast volumes and objects for the Prometheus operator. Before you apply this
 # overlay, set the image registry, the storage class and the namespace of Prometheus.
+#
+# The nodes always use three hosts or more, so that no host has a majority of them. The fourth host lets you drain one.
+# Use five hosts if volumes cannot move between them. Before you apply a change that restarts the nodes, run
+#
+#   scatterctl ok-to-stop --any --wait
 #
 # TLS and tokens are required. Install cert-manager, and create the users as follows. Of the generated files, commit
 # only auth.toml.

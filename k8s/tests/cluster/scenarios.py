@@ -10,6 +10,9 @@ from cluster.commands import CommandError, fails_with, run, until
 from cluster.release import CHART, K8S, VALUES, Release, settings
 
 ONE_NODE = ("node.replicas=1", "node.founders=1", "gateway.replicas=1")
+CHECKED = "node.okToStop.enabled=true"
+# Selects the secrets in which Helm stores its revisions.
+REVISIONS = "--selector=owner=helm"
 NODES = ("scatter-node-0", "scatter-node-1", "scatter-node-2")
 
 
@@ -56,7 +59,7 @@ def released(release: Release) -> None:
     release.install("image.tag=released", chart=release.work / "released/k8s/chart")
     install_with_groups(release)
     with release.step("upgrade from the released version"):
-        replace_all_pods(release, "image.tag=")
+        replace_all_pods(release, "image.tag=", CHECKED)
     helm_test(release)
 
 
@@ -65,14 +68,17 @@ def upgrade(release: Release) -> None:
     install_with_groups(release)
     with release.step("upgrade that replaces every pod"):
         json_logs = (f"{name}.config.log.format=json" for name in ("node", "gateway", "admin"))
-        replace_all_pods(release, "consul.enabled=true", *json_logs)
+        replace_all_pods(release, "consul.enabled=true", CHECKED, *json_logs)
     until("the Consul port accepts a write", lambda: "true" in release.consul("/v1/kv/greeting", "-XPUT", "-dhello"))
     assert release.scatterctl_text("get", "consul/greeting") == "hello"
     before = release.containers()
-    with release.step("bad setting and rollback"):
+    with release.step("bad setting, refused rollout and rollback"):
+        good = max(int(item["metadata"]["labels"]["version"]) for item in release.get("secrets", REVISIONS)["items"])
         release.upgrade("node.config.storage.segment_bytes=1")
         until("the pod reports the setting", lambda: "segment_bytes" in str(release.get("pod", NODES[2])["status"]))
-        release.helm("rollback")
+        with fails_with("not ok to stop"):
+            release.upgrade("node.config.log.level=debug", "node.okToStop.timeout=20s")
+        release.helm("rollback", str(good))
         release.wait_ready()
     assert {name for name, _ in before.items() - release.containers().items()} == {NODES[2]}
 
