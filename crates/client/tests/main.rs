@@ -9,4 +9,6 @@ mod coordination;
 mod fake;
 mod member_reads;
 #[cfg(feature = "scatterctl")]
+mod ok_to_stop;
+#[cfg(feature = "scatterctl")]
 mod operator;

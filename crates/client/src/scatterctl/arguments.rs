@@ -101,6 +101,9 @@ pub(crate) enum Command {
     Operations,
     /// Diagnoses cluster problems and suggests fixes; exits with 1 if there are problems
     Doctor,
+    /// Checks that every group keeps a healthy majority if nodes, a host or a zone stop now
+    #[command(after_help = crate::ok_to_stop::HELP)]
+    OkToStop(crate::ok_to_stop::OkToStop),
     /// Compares the data of the replicas of each group; exits with 1 if they differ
     Check(crate::check::Check),
     /// Adds and removes members of a group in one step

@@ -28,6 +28,7 @@ mod lock;
 mod manual;
 mod membership;
 mod notices;
+mod ok_to_stop;
 mod output;
 mod remote;
 mod reshape;
@@ -139,6 +140,7 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         }
         Command::Operations => ring::operations(&connections.admin()?, &output).await,
         Command::Doctor => doctor::doctor(connections, &output).await,
+        Command::OkToStop(question) => ok_to_stop::ok_to_stop(connections, &output, question).await,
         Command::Check(arguments) => check::check(&connections.admin()?, &output, arguments).await,
         Command::Members(members) => membership::members(&connections.admin()?, &output, members).await,
         Command::TransferLeader(transfer) => {

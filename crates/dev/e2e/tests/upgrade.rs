@@ -397,6 +397,8 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 
     // One of three voters is upgraded. The upgraded node becomes leader, splits and merges groups, and is killed and
     // restarted. A node that runs the last release then goes through the same steps.
+    let check = upgrade.operator.scatterctl(&["ok-to-stop", "--any", "--wait", "--timeout", "1m"]);
+    assert!(check.status.success(), "{check:?}");
     replace_node(&mut upgrade.cluster.nodes[0], CURRENT);
     upgrade.check_doctor_shows_released("the admin server, the gateway", &[1, 2]);
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {

@@ -1,6 +1,6 @@
 //! Periodically publishes the driver's state as a [`NodeView`], for status pages, readiness and metrics.
 
-use super::{Driver, PendingRequest};
+use super::{Driver, PendingRequest, Phase};
 use crate::apply::{Job, TxnJob};
 use crate::gossip::GossipState;
 use crate::lifetimes::LifetimeReport;
@@ -88,9 +88,10 @@ impl Driver {
             Some(finding) => format!("{why}; {}", finding.text),
             None => why,
         });
+        let stopping = (self.phase != Phase::Running).then(|| "the node is shutting down".to_owned());
         let view = NodeView {
             cluster: self.node.cluster(),
-            unready: self.describe_hold().or(unready),
+            unready: self.describe_hold().or(stopping).or(unready),
             disk_findings: self.review_lineage(),
             replicas,
             lost_seeds: self.lost_seeds(&nodes),

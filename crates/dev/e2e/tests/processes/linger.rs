@@ -2,6 +2,7 @@
 
 use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Connection, Request};
+use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
 
 /// A linger period longer than any test.
@@ -54,4 +55,25 @@ fn servers_keep_serving_during_linger_period() {
     node.start();
     node.wait_ready();
     assert_eq!(node.terminate().code(), Some(0), "{}", node.output());
+}
+
+#[test]
+fn no_other_node_is_ok_to_stop_from_sigterm_until_the_restart() {
+    let mut cluster = Cluster::start_with(3, &LONG_LINGER);
+    let operator = Operator { admin: cluster.start_admin_with(&[("admin.keep_ms", "0")]) };
+    let [first, second] = [0, 1].map(|index| cluster.nodes[index].id());
+    let expect_ok = |node: &str| {
+        let run = operator.scatterctl(&["ok-to-stop", node, "--wait", "--timeout", "1m"]);
+        assert!(run.status.success(), "{run:?}");
+    };
+    cluster.nodes[0].process().terminate();
+    wait::until_true("the lingering node does not count", || {
+        let run = operator.scatterctl(&["ok-to-stop", &second]);
+        run.status.code() == Some(4) && String::from_utf8_lossy(&run.stdout).contains("shutting down")
+    });
+    cluster.nodes[0].kill();
+    assert!(!operator.scatterctl(&["ok-to-stop", "--any"]).status.success());
+    expect_ok(&first);
+    cluster.nodes[0].start();
+    expect_ok(&second);
 }

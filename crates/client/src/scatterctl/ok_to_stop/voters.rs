@@ -1,0 +1,99 @@
+//! Decides which voters a group can rely on.
+
+use super::report::{Group, NodeHealth, Replica, Report};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An index of one report. Replicas are keyed by node and group.
+#[derive(Default)]
+pub(super) struct Voters<'a> {
+    states: BTreeMap<&'a str, &'a str>,
+    health: BTreeMap<&'a str, &'a NodeHealth>,
+    stalled: BTreeSet<&'a str>,
+    broken_links: BTreeSet<(&'a str, &'a str)>,
+    replicas: BTreeMap<(&'a str, &'a str), &'a Replica>,
+    failed_checks: BTreeMap<(&'a str, &'a str), &'a str>,
+    /// Each group's decided slot in the oldest report that has the group. The slots within one report are not
+    /// comparable under load, because each node samples its own at a different time.
+    required_slots: BTreeMap<&'a str, u64>,
+}
+
+impl<'a> Voters<'a> {
+    /// Indexes `report`. `earlier` begins with the oldest report.
+    pub(super) fn new(earlier: &'a [Report], report: &'a Report) -> Self {
+        let mut index = Self::default();
+        for node in &report.nodes {
+            index.states.insert(&node.id, &node.state);
+            index.replicas.extend(node.replicas.iter().map(|it| ((node.id.as_str(), it.group.as_str()), it)));
+        }
+        for node in &report.health {
+            index.health.insert(&node.id, node);
+            index.broken_links.extend(node.broken_links.iter().map(|link| (node.id.as_str(), link.node.as_str())));
+            for check in &node.failed_checks {
+                // The replicas in the majority report a divergence too.
+                let diverged = check.diverged.as_deref().filter(|_| check.result == "diverged");
+                for id in diverged.unwrap_or(std::slice::from_ref(&node.id)) {
+                    index.failed_checks.insert((id.as_str(), check.group.as_str()), &check.result);
+                }
+            }
+        }
+        // The admin server names only one group of a stalled node, so the node counts in none.
+        let stalls = report.problems.iter().filter(|problem| problem.kind == "stalled");
+        index.stalled.extend(stalls.filter_map(|problem| problem.node.as_deref()));
+        index.required_slots.extend(earlier.iter().chain([report]).rev().flat_map(decided_slots));
+        index
+    }
+
+    /// Returns true if gossip has declared the node dead. A node that is only unreachable may still serve its groups.
+    pub(super) fn is_down(&self, node: &str) -> bool {
+        self.states.get(node) == Some(&"dead")
+    }
+
+    pub(super) fn are_linked(&self, one: &str, other: &str) -> bool {
+        !self.broken_links.contains(&(one, other)) && !self.broken_links.contains(&(other, one))
+    }
+
+    /// Returns the reason why the group cannot rely on this voter, as the predicate of a sentence.
+    pub(super) fn fault(&self, node: &str, group: &Group) -> Option<String> {
+        self.node_fault(node).or_else(|| self.replica_fault(node, group).map(str::to_owned))
+    }
+
+    fn node_fault(&self, node: &str) -> Option<String> {
+        let fault = match (self.states.get(node).copied(), self.health.get(node).copied()) {
+            (Some("dead"), _) => "is down",
+            (None | Some("unreachable"), _) | (_, None) => "is unreachable",
+            (_, Some(NodeHealth { unready: Some(reason), .. })) => return Some(format!("is not ready ({reason})")),
+            _ if self.stalled.contains(node) => "is stalled",
+            (_, Some(health)) if health.disk_full == Some(true) => "has a full disk or a large backlog",
+            (_, Some(health)) if health.disk_findings.iter().any(|it| it.kind == "failing_disk") => {
+                "has a failing disk"
+            }
+            _ => return None,
+        };
+        Some(fault.to_owned())
+    }
+
+    fn replica_fault(&self, node: &str, group: &Group) -> Option<&'static str> {
+        let key = (node, group.id.as_str());
+        match self.failed_checks.get(&key).copied() {
+            Some("diverged" | "disputed") => return Some("failed the last check (`scatterctl check` repeats it)"),
+            Some(_) => return Some("has a quarantined replica that is not rebuilt yet"),
+            None => {}
+        }
+        let Some(replica) = self.replicas.get(&key).filter(|replica| replica.role != "joining") else {
+            return Some("has no data yet");
+        };
+        let is_current = matches!(replica.role.as_str(), "leader" | "follower")
+            && replica.range_version >= group.epoch.range
+            && self.required_slots.get(key.1).is_some_and(|slot| replica.applied >= *slot);
+        (!is_current).then_some("lags behind")
+    }
+}
+
+fn decided_slots(report: &Report) -> BTreeMap<&str, u64> {
+    let mut slots = BTreeMap::new();
+    for replica in report.nodes.iter().flat_map(|node| &node.replicas) {
+        let slot = slots.entry(replica.group.as_str()).or_insert(0);
+        *slot = replica.decided.max(*slot);
+    }
+    slots
+}
