@@ -540,9 +540,10 @@ impl Node {
             return false;
         }
         let has_backpressure = if replica.state.backlog.is_some() {
-            // A rebuild that has no space must not fill the rest of the disk with its log.
-            self.copy_space.shortage(group, now.instant, &self.config).is_some()
-                && replica.state.backlog_exceeds(self.config.log_retain_bytes)
+            // A backlog may take as much of the disk as it leaves spare, unless the copy already lacks space.
+            let lacks_space = self.copy_space.shortage(group, now.instant, &self.config).is_some();
+            let spare = self.copy_space.spare.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+            replica.state.backlog_exceeds(self.config.log_retain_bytes.max(if lacks_space { 0 } else { spare }))
         } else {
             self.congested && replica.state.stalled.is_some().or_bug(Bug::CongestionThrottlesAll, || true)
         };

@@ -170,6 +170,33 @@ fn snapshot_replaces_an_unreadable_backlog() {
 }
 
 #[test]
+fn replica_neither_leads_nor_counts_as_rebuilt_before_its_backlog_is_applied() {
+    let mut cluster = rebuilding();
+    write(&mut cluster, 50..60, random);
+    cluster.host('C').is_log_hung = true;
+    release_chunks(&mut cluster);
+    cluster.run(1000);
+    let group = cluster.group();
+    assert!(!cluster.process('C').applier.is_quarantined(group));
+    assert_eq!(rebuild(&cluster), Some(RebuildStatus::Running));
+    cluster.transfer_leader('A', 'C');
+    cluster.run(2000);
+    assert!(matches!(cluster.leader(), Some('A' | 'B')));
+}
+
+#[test]
+fn interrupted_copy_is_not_charged_twice() {
+    let mut cluster = rebuilding();
+    set_spare(&mut cluster, 'C', SIZE * 5 / 4);
+    (0..10).for_each(|_| pass_chunks(&mut cluster));
+    set_spare(&mut cluster, 'C', SIZE * 3 / 4);
+    assert_eq!(rebuild(&cluster), Some(RebuildStatus::Running));
+    cluster.crash('A');
+    cluster.run(20_000);
+    assert_eq!(rebuild(&cluster), None);
+}
+
+#[test]
 fn slow_leader_finishes_its_copy() {
     let mut cluster = rebuilding();
     for _ in 0..16 {
@@ -250,7 +277,7 @@ fn lagging_voter_without_space_waits_and_then_makes_a_trial() {
     cluster.trace.clear();
     cluster.run(45_000);
     assert_eq!(chunks_sent(&cluster), 0);
-    assert!(matches!(shortages(&mut cluster, 'C')[..], [Shortage { must_move: true, .. }]));
+    assert!(matches!(shortages(&mut cluster, 'C')[..], [Shortage { must_move: false, .. }]), "it is only an estimate");
     // The spare space never runs out, so the estimate was too high.
     cluster.run(15_000);
     assert_current(&mut cluster, 10..60);
@@ -260,10 +287,14 @@ fn lagging_voter_without_space_waits_and_then_makes_a_trial() {
 #[test]
 fn rebuild_without_space_keeps_the_good_copies_and_can_move() {
     let mut cluster = filled(random);
-    set_spare(&mut cluster, 'C', SIZE / 2);
+    set_spare(&mut cluster, 'C', 0);
     damage(&mut cluster, "p/10");
     cluster.run(10_000);
     assert_eq!(rebuild(&cluster), Some(RebuildStatus::NoSpace));
+    write(&mut cluster, 50..60, random);
+    cluster.flush('C');
+    cluster.run(100);
+    assert!(cluster.host('C').disk.recovered().replicas[0].entries.len() <= 2, "the log must not grow");
     let shrink = cluster.change('A', "", "AB");
     cluster.run(32_000);
     assert!(matches!(cluster.replies.get(&shrink), Some(Reply::Refused(_))), "{:?}", cluster.replies.get(&shrink));

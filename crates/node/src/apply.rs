@@ -101,8 +101,6 @@ pub enum Job {
     Ingested,
     /// Quarantines the replicas whose data the store has found damaged.
     Damaged,
-    /// Frees the disk space of dropped data, because a voter's snapshot does not fit.
-    MakeSpace,
     /// Requests each group's applied slot. A flush of the data store that starts after the reply makes the state up to
     /// these slots durable.
     AppliedSlots(Sender<Vec<(GroupId, Slot)>>),
@@ -284,8 +282,6 @@ struct Worker {
     has_uncompacted_deletes: bool,
     /// The size of the keys and values that were deleted on a low disk since the last manual compaction began.
     deleted_bytes: u64,
-    /// True if a replica or a snapshot may have been dropped since [`Job::MakeSpace`] last asked for a compaction.
-    has_dropped_data: bool,
     compacting: Option<Compaction>,
     /// The time of the next check of free disk space.
     next_space_check: Instant,
@@ -323,7 +319,6 @@ impl Worker {
             reported_space: DiskSpace::Enough,
             has_uncompacted_deletes: false,
             deleted_bytes: 0,
-            has_dropped_data: true,
             compacting: None,
             next_space_check: Instant::now(),
         })
@@ -386,7 +381,6 @@ impl Worker {
                     gates.into_iter().for_each(|(group, gate)| self.applier.attach(group, gate));
                     self.publish_groups(groups);
                 }
-                Job::MakeSpace => self.make_space(),
                 Job::Ingested => self.store_deferred(),
                 Job::Damaged => self.review_quarantines(),
                 Job::AppliedSlots(answer) => drop(answer.send(self.applier.applied_slots())),
@@ -463,13 +457,8 @@ impl Worker {
         };
         self.serving.counts.on_instruction(order, &done);
         self.finish_incoming(done);
-        match order {
-            ApplierTask::Destroy { replica } => {
-                self.has_dropped_data = true;
-                self.fail_orphaned_waiters(replica.group);
-            }
-            ApplierTask::StoreSnapshot { .. } => self.has_dropped_data = true,
-            _ => {}
+        if let ApplierTask::Destroy { replica } = order {
+            self.fail_orphaned_waiters(replica.group);
         }
     }
 

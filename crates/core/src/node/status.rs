@@ -38,7 +38,7 @@ pub struct ReplicaStatus {
     pub pending: u64,
     /// The remaining time of a leader's lease; zero at other replicas.
     pub lease: std::time::Duration,
-    /// The progress of the rebuild, if the replica is quarantined.
+    /// The progress of the rebuild, from the start of a quarantine until the replica has caught up.
     pub rebuild: Option<RebuildStatus>,
 }
 

@@ -191,8 +191,8 @@ impl Replica {
             return self.step_down_for(cx.config.election_max * 2, cx);
         }
         // A replica with a hung state machine usually skips its campaign, because it would only give up leadership
-        // again. It still campaigns occasionally, in case no other member can.
-        if self.state.is_apply_hung(cx)
+        // again. It still campaigns occasionally, in case no other member can. The same holds with a long backlog.
+        if (self.state.is_apply_hung(cx) || self.state.is_reading_back())
             && self.state.stalled.is_none()
             && !cx.rng.next().is_multiple_of(HUNG_CAMPAIGN_ODDS)
         {
@@ -440,7 +440,7 @@ impl Replica {
     pub(crate) fn on_transfer_leader(&mut self, from: ReplicaName, ticket: Ticket, cx: &mut Context<'_>) {
         // A quarantined replica would serve nothing as the leader, and would have to begin its rebuild again.
         let is_sound = self.state.rebuild.is_none().or_bug(Bug::QuarantinedTakesOver, || true);
-        let follows = matches!(&self.role, Role::Follower(_)) && is_sound;
+        let follows = matches!(&self.role, Role::Follower(_)) && is_sound && !self.state.is_reading_back();
         if follows && ticket.ballot == self.state.promised && ticket.ballot.node == from.node && self.state.is_voter() {
             self.campaign_with(Some(ticket), cx);
         }

@@ -38,7 +38,7 @@ pub(crate) struct Rebuild {
 /// The outlook of a rebuild.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RebuildStatus {
-    /// The rebuild has just begun, or is receiving data.
+    /// The rebuild has just begun, is receiving data, or applies the entries that have waited for it.
     Running,
     /// The disk has no space for the copy.
     NoSpace,
@@ -60,7 +60,10 @@ impl RebuildStatus {
 
 impl ReplicaState {
     pub(crate) fn rebuild_status(&self, lacks_space: bool, now: Instant, config: &Config) -> Option<RebuildStatus> {
-        let rebuild = self.rebuild?;
+        let Some(rebuild) = self.rebuild else {
+            let is_recent = now.since(self.backlog?.held_at?) <= config.change_limit;
+            return (is_recent && self.is_reading_back()).then_some(RebuildStatus::Running);
+        };
         let is_running = now.since(rebuild.advanced_at) <= config.snapshot_timeout * 2
             && now.since(rebuild.began_at) <= config.change_limit
             && !self.others().is_empty();

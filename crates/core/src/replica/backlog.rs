@@ -15,6 +15,8 @@ use crate::types::Slot;
 pub(crate) struct Backlog {
     /// The entries up to this slot are decided, and may be missing from memory.
     pub(super) evicted: Slot,
+    /// The time at which a quarantine began the backlog; `None` if the startup did.
+    pub(crate) held_at: Option<Instant>,
     is_reading: bool,
     /// The time at which a failed read is repeated.
     pub(super) retry_at: Option<Instant>,
@@ -33,6 +35,7 @@ impl Replica {
         let is_held = self.state.rebuild.is_some() && self.state.stalled.is_some();
         let backlog = self.state.backlog.take().or(is_held.then(Backlog::default));
         let Some(mut backlog) = backlog.filter(|_| self.state.report.is_some()) else { return };
+        backlog.held_at = backlog.held_at.or(is_held.then_some(cx.now.instant));
         let (name, first, bytes) = (self.state.name, self.state.applying.next(), cx.config.entry_bytes);
         if let Role::Leader(leader) = &mut self.role {
             // A snapshot has covered these entries, so their outcomes are unknown here.
@@ -76,8 +79,13 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// Returns true if the state machine stands still, and the log holds more than about `bytes` for it.
+    /// Returns true while the state machine works through entries on disk. As the leader, it could serve nothing yet.
+    pub(crate) fn is_reading_back(&self) -> bool {
+        self.stalled.is_none() && self.backlog.is_some_and(|backlog| self.applying < backlog.evicted)
+    }
+
+    /// Returns true if the log holds more than about `bytes` of unapplied entries.
     pub(crate) fn backlog_exceeds(&self, bytes: usize) -> bool {
-        self.backlog.is_some() && self.stalled.is_some() && self.log.truncation_slot(bytes) > self.applied
+        self.log.truncation_slot(bytes) > self.applied
     }
 }

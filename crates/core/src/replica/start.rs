@@ -70,6 +70,7 @@ impl Replica {
             inviter: None,
             state_asked_at: Instant(0),
             fetch_at: Instant(0),
+            partial_bytes: 0,
             stalled: None,
             rebuild: None,
             backlog: None,
@@ -113,6 +114,8 @@ impl Replica {
             replica.advance_decided(decided, cx);
             replica.state.resume_stream(cx);
         } else {
+            // The restart may have interrupted the first copy at any point.
+            replica.state.partial_bytes = u64::MAX;
             replica.state.reset_cursor(cx);
         }
         let mut held = replica.state.log.truncated().max(replica.state.applied).max(recovered.omitted_through);

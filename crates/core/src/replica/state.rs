@@ -121,6 +121,8 @@ pub(crate) struct ReplicaState {
     pub(crate) state_asked_at: Instant,
     /// The earliest time for the next snapshot request, after a snapshot did not fit on the disk.
     pub(crate) fetch_at: Instant,
+    /// The estimated disk space of an incomplete snapshot, which the next transfer frees.
+    pub(crate) partial_bytes: u64,
     /// The time of this replica's next query to its peers about whether it is still a member. Messages from a leader
     /// postpone the query.
     pub(crate) membership_query_at: Instant,

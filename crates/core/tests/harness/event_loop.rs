@@ -270,6 +270,9 @@ impl Cluster {
     fn read_log(&mut self, letter: char, read: LogRead) {
         let LogRead { group, to, first, last, .. } = read;
         let host = self.host(letter);
+        if host.is_log_hung {
+            return;
+        }
         let entries = if host.is_log_unreadable { Vec::new() } else { host.disk.entries(group, first, last) };
         host.entries_read += entries.len();
         self.input(letter, Input::LogRead { group, to, first, entries });

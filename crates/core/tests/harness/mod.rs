@@ -50,6 +50,8 @@ pub(crate) struct Host {
     /// The number of entries that were read back from the log.
     pub(crate) entries_read: usize,
     pub(crate) is_log_unreadable: bool,
+    /// True if reads of the log never end.
+    pub(crate) is_log_hung: bool,
     /// True while the applier is suspended.
     apply_held: bool,
     pub(crate) process: Option<Process>,
@@ -179,6 +181,7 @@ impl Cluster {
             startup_bytes: usize::MAX,
             entries_read: 0,
             is_log_unreadable: false,
+            is_log_hung: false,
             apply_held: false,
             process: None,
         };

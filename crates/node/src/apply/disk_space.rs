@@ -64,13 +64,6 @@ impl Worker {
         }
     }
 
-    /// Reclaims the space of dropped data, which can share its files with live data.
-    pub(super) fn make_space(&mut self) {
-        self.has_uncompacted_deletes |= std::mem::take(&mut self.has_dropped_data);
-        self.store.unthrottle_trash();
-        self.compact_removed(self.store.needed_bytes());
-    }
-
     /// Counts the bytes by which a batch has shrunk a group from its size `before`. A split or recount deletes nothing.
     pub(super) fn count_deleted(&mut self, batch: &Apply, before: Option<u64>) {
         if self.reported_space < DiskSpace::Enough

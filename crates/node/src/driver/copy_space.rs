@@ -1,7 +1,6 @@
 //! Tells the core how much disk space incoming snapshots may use, and reports those that do not fit.
 
 use super::{DiskFinding, Driver};
-use crate::apply::Job;
 
 /// Snapshots leave the store's reserve free, and the reserve divided by this, so that the disk does not count as full.
 const MARGIN_DIVISOR: u64 = 8;
@@ -10,14 +9,6 @@ impl Driver {
     pub(super) fn measure_spare_space(&mut self) {
         let (free, needed) = (self.serving.store.free_bytes(), self.serving.store.needed_bytes());
         self.node.note_spare_bytes(free.map(|free| free.saturating_sub(needed + needed / MARGIN_DIVISOR)));
-    }
-
-    /// Measures the space, and tries to free some if a snapshot waits for it.
-    pub(super) fn review_copy_space(&mut self) {
-        self.measure_spare_space();
-        if self.node.shortages(crate::clock::instant()).any(|shortage| shortage.is_stuck) {
-            self.apply.push(Job::MakeSpace);
-        }
     }
 
     /// Returns true while the node drains because one of its voters has no space for the snapshot that it needs.

@@ -72,7 +72,7 @@ impl Driver {
         self.serving.watchdog.event_loop.begin_step();
         self.measure(crate::clock::instant());
         self.refresh_far_links();
-        self.review_copy_space();
+        self.measure_spare_space();
         let fenced = self.node.fenced_count();
         if std::mem::replace(&mut self.fenced, fenced) != fenced {
             self.apply.push(Job::Txn(Box::new(TxnJob::Fenced(fenced))));

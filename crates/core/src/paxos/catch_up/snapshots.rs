@@ -199,6 +199,7 @@ impl Replica {
     fn install(&mut self, report: ApplyReport, durable: bool, cx: &mut Context<'_>) {
         self.state.fetch = None;
         self.state.awaits = None;
+        self.state.partial_bytes = 0;
         cx.copy_space.on_installed(self.state.name.group);
         // Compare the snapshot with the applied slot, not the decided slot. A replica whose state machine is stalled
         // needs the snapshot even if its log has caught up.

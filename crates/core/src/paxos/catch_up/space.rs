@@ -54,9 +54,7 @@ pub struct Shortage {
     pub group: GroupId,
     /// The estimated disk space of the copy.
     pub needed_bytes: u64,
-    /// True if the replica is a voter, and no other copy is running whose end might free space.
-    pub is_stuck: bool,
-    /// True if the replica has been stuck for a while. The node should drain while this holds.
+    /// True if the replica is a voter, and neither waiting nor trying has helped. The node should then drain.
     pub must_move: bool,
 }
 
@@ -91,6 +89,8 @@ struct Record {
     lacked_at: Option<Instant>,
     /// The time since which a voter has lacked the space while no other copy, which might free some, was running.
     stuck_since: Option<Instant>,
+    /// True if the shortage does not rest on an estimate alone.
+    is_certain: bool,
     trials: u32,
     trial_at: Instant,
 }
@@ -98,8 +98,9 @@ struct Record {
 impl Record {
     fn shortage(&self, group: GroupId, now: Instant, config: &Config) -> Option<Shortage> {
         let at = self.lacked_at.filter(|at| now.since(*at) <= config.snapshot_timeout)?;
-        let must_move = self.stuck_since.is_some_and(|since| at.since(since) >= config.change_timeout);
-        Some(Shortage { group, needed_bytes: self.needed, is_stuck: self.stuck_since.is_some(), must_move })
+        let must_move =
+            self.is_certain && self.stuck_since.is_some_and(|since| at.since(since) >= config.change_timeout);
+        Some(Shortage { group, needed_bytes: self.needed, must_move })
     }
 }
 
@@ -188,6 +189,7 @@ impl ReplicaState {
         };
         reservation.received += piece.chunk.len() as u64;
         let reservation = *reservation;
+        self.partial_bytes = scale(reservation.needed, reservation.received, reservation.size);
         if reservation.is_trial {
             cx.shortage_record(group).lacked_at = Some(now);
             cx.copy_space.trial_at = now.after(cx.retry_interval());
@@ -210,6 +212,8 @@ impl ReplicaState {
         let learned = known.map_or(0, |Record { failed: (needed, of), .. }| scale(needed, size.min(of), of));
         let needed = compressed_bytes(size, &piece.chunk).max(learned);
         let (available, is_shared) = cx.available_to(group);
+        // The first chunk deletes an interrupted copy.
+        let available = available.saturating_add(std::mem::take(&mut self.partial_bytes).min(needed));
         let fits = (needed <= available).or_bug(Bug::CopySizeUnchecked, || true);
         let is_due = known.is_some_and(|record| record.trial_at.max(cx.copy_space.trial_at) <= now);
         let is_trial = !fits && is_due && !is_shared && available > 0;
@@ -253,15 +257,17 @@ impl ReplicaState {
     /// Records the shortage, ends the `open` transfer, and tells its sender and the leader.
     fn decline(&mut self, open: Option<(ReplicaName, u64)>, cx: &mut Context<'_>) {
         let (group, now) = (self.name.group, cx.now.instant);
-        let is_stuck = self.has_vote() && !cx.available_to(group).1;
+        let (available, is_shared) = cx.available_to(group);
+        let is_stuck = self.has_vote() && !is_shared;
         let continues = cx.copy_space.shortage(group, now, cx.config).is_some();
         let record = cx.shortage_record(group);
         record.stuck_since = is_stuck.then_some(record.stuck_since.filter(|_| continues).unwrap_or(now));
+        record.is_certain = available == 0 || record.failed.0 > 0;
         record.lacked_at = Some(now);
         let cursor = Bytes::from([&[DECLINED][..], &record.needed.to_be_bytes()].concat());
         self.fetch_at = now.after(cx.config.snapshot_timeout / 10);
         if open.is_some() {
-            self.fetch = None;
+            (self.fetch, self.partial_bytes) = (None, 0);
             // This also frees the space of an earlier, interrupted copy.
             cx.effects.tasks.push(ApplierTask::AbandonSnapshot { replica: self.name });
         }
