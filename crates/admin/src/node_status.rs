@@ -4,6 +4,7 @@ use crate::cluster_view::json::Range;
 use crate::load::{Degraded, Load, NodeLoad, ReplicaLoad};
 use crate::request::parse_position;
 use scatter_client::Client;
+use scatter_protocol::placement::FILLING_PERMILLE;
 use scatter_protocol::ring::KeyRange;
 use scatter_protocol::types::{GroupId, NodeId, RangeVersion};
 use serde::{Deserialize, Serialize};
@@ -85,9 +86,13 @@ impl NodeStatus {
         let number = |key: &str| self.settings.get(key)?.as_u64();
         let is_off = |key: &str| self.settings.get(key).is_some_and(|value| *value == false);
         let free_bytes = self.disk.as_ref().map(|disk| disk.available_bytes);
+        // A node with a backlog of writes reports a full disk too.
+        let has_space =
+            |disk: &Disk| disk.available_bytes > disk.bytes.saturating_mul((1000 - FILLING_PERMILLE).into()) / 1000;
+        let is_behind = self.disk_full == Some(true) && self.disk.as_ref().is_some_and(has_space);
         Capacity {
-            free_bytes: if self.disk_full == Some(true) { Some(0) } else { free_bytes },
-            is_busy: number("policy.max_incoming_per_node").is_some_and(|limit| self.incoming >= limit),
+            free_bytes: if self.disk_full == Some(true) && !is_behind { Some(0) } else { free_bytes },
+            is_busy: is_behind || number("policy.max_incoming_per_node").is_some_and(|limit| self.incoming >= limit),
             is_degraded: self.degraded.is_some(),
             ignores_zones: is_off("policy.zones"),
             ignores_drains: is_off("policy.resilience"),

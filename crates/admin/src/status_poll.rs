@@ -23,7 +23,7 @@ pub(crate) struct Statuses {
     pub(crate) releases: Arc<BTreeMap<NodeId, Release>>,
     pub(crate) hosts: Arc<BTreeMap<NodeId, String>>,
     pub(crate) capacities: Arc<BTreeMap<NodeId, Capacity>>,
-    /// The highest target size of any node, which the policies apply.
+    /// The median target size, to which the policies grow the groups.
     pub(crate) target_size: Option<usize>,
     pub(crate) departed: BTreeSet<NodeId>,
 }
@@ -33,7 +33,7 @@ impl Statuses {
         let fetch = |node| async move { (node, NodeStatus::fetch(client, node, timeout).await.unwrap_or_default()) };
         let mut answers = futures::stream::iter(nodes.clone()).map(fetch).buffered(POLL_CONCURRENCY);
         let (mut problems, mut loads, mut departed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        let (mut releases, mut hosts, mut target_size) = (BTreeMap::new(), BTreeMap::new(), None);
+        let (mut releases, mut hosts, mut target_sizes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         let (mut stalls, mut capacities) = (Vec::new(), BTreeMap::new());
         while let Some((node, status)) = answers.next().await {
             releases.insert(node, status.release());
@@ -41,7 +41,7 @@ impl Statuses {
             loads.insert(node, status.load());
             hosts.extend(status.node.host.map(|host| (node, host)));
             stalls.extend(status.stalls);
-            target_size = target_size.into_iter().chain(status.target_size).max();
+            target_sizes.extend(status.target_size);
             departed.extend(status.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));
             problems.extend(status.security.into_iter().filter_map(|problem| to_cluster_problem(problem, Some(node))));
         }
@@ -54,10 +54,16 @@ impl Statuses {
             releases: Arc::new(releases),
             hosts: Arc::new(hosts),
             capacities: Arc::new(capacities),
-            target_size,
+            target_size: median(target_sizes),
             departed,
         }
     }
+}
+
+/// Returns the upper median, by which the policies combine differing settings.
+pub(crate) fn median<T: Ord + Copy>(mut values: Vec<T>) -> Option<T> {
+    values.sort_unstable();
+    values.get(values.len() / 2).copied()
 }
 
 /// Returns one problem for each reachable stalled node. A report without a group wins, because it has the cause.

@@ -294,9 +294,7 @@ impl Node {
                 })
         });
         self.replicas = replicas;
-        // As in an `Accepted`, only a node that trusts clocks acknowledges a lease.
-        let lease_nanos = if self.config.read_mode == ReadMode::Lease { heartbeat.lease_nanos } else { 0 };
-        let (generation, sent_at) = (heartbeat.generation, heartbeat.sent_at);
+        let (generation, sent_at, lease_nanos) = (heartbeat.generation, heartbeat.sent_at, heartbeat.lease_nanos);
         let answer = match delivered {
             Some(mut held) => {
                 // The next flush persists the decided slots of the groups that have become idle.

@@ -78,11 +78,17 @@ fn a_drain_waits_for_a_busy_node_in_its_zone() {
 }
 
 #[test]
-fn the_highest_target_size_applies() {
-    let mut hints = cluster();
+fn a_group_grows_to_the_median_size_and_keeps_what_any_voter_wants() {
+    let (mut hints, mut manual) = (cluster(), Settings::default());
     assert_eq!(first_reason(&hints, 5), Some("surplus"));
-    hints[5].settings = Some(Settings { target_size: 5, ..Settings::default() }.shared());
-    assert_eq!([first_reason(&hints, 5), first_reason(&hints, 3)], [None, Some("below_target")]);
+    manual.switches.resilience = false;
+    let five = Some(Settings { target_size: 5, ..Settings::default() }.shared());
+    for settings in [Some(manual.shared()), five] {
+        hints[1].settings = settings;
+        assert_eq!([first_reason(&hints, 5), first_reason(&hints, 3)], [None, None]);
+    }
+    (hints[4].settings, hints[5].settings) = (five, five);
+    assert_eq!(first_reason(&hints, 3), Some("below_target"));
 }
 
 #[test]

@@ -9,6 +9,9 @@ use std::fmt;
 /// The default of `node.zone`, which says nothing about where a node runs.
 pub const DEFAULT_ZONE: &str = "default";
 
+/// The disk usage, in thousandths of the capacity, at which a node starts to move data to nodes with emptier disks.
+pub const FILLING_PERMILLE: u32 = 700;
+
 /// Returns the form in which the names of zones and hosts are compared.
 #[must_use]
 pub fn canonical(name: &str) -> String {
@@ -120,7 +123,7 @@ pub struct Candidate<'a> {
     pub node: NodeId,
     /// The node's failure domains.
     pub location: Location<'a>,
-    /// False if the node is silent, but expected back.
+    /// False if the node is silent or has a backlog, but is expected back.
     pub is_responsive: bool,
     /// True if the node is much slower than its peers.
     pub is_degraded: bool,
@@ -169,7 +172,7 @@ impl Limits {
 pub enum Obstacle {
     /// The node is receiving other replicas.
     Busy(NodeId),
-    /// The node is silent, but expected back.
+    /// The node is silent or has a backlog, but is expected back.
     Unresponsive(NodeId),
     /// The copy does not fit on the node's disk.
     NoRoom(NodeId),
@@ -197,7 +200,7 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Busy(node) => write!(f, "node {node} is busy receiving other replicas"),
-            Self::Unresponsive(node) => write!(f, "node {node} does not respond"),
+            Self::Unresponsive(node) => write!(f, "node {node} does not respond or has a backlog"),
             Self::NoRoom(node) => write!(f, "node {node} has no room for the copy and `policy.reserved_disk_bytes`"),
             Self::ReplicaLimit(node) => write!(f, "node {node} has reached `policy.max_replicas_per_node`"),
             Self::NoNode => f.write_str("no spare node is available"),
@@ -237,15 +240,16 @@ pub struct Request<'a> {
 
 impl Request<'_> {
     /// Ranks a location. Less is better.
-    fn rank(&self, at: Location<'_>) -> (Crowding, (bool, bool)) {
-        self.labels.map(|labels| (at.crowding(self.others.iter().copied()), labels.missing(at))).unwrap_or_default()
+    fn rank(&self, at: Location<'_>) -> (Crowding, (bool, bool), bool) {
+        let Some(labels) = self.labels else { return Default::default() };
+        // A voter without a zone could be in any zone that the group does not seem to use.
+        let changes_zone = self.replaces.is_some_and(|from| from.zone != at.zone);
+        let is_unsure = changes_zone && self.others.iter().any(|other| labels.missing(*other).0);
+        (at.crowding(self.others.iter().copied()), labels.missing(at), is_unsure)
     }
 
     fn keeps_spread(&self, to: Location<'_>) -> bool {
-        let (Some(from), Some(labels)) = (self.replaces, self.labels) else { return true };
-        // A voter without a zone could be in any zone that the group does not seem to use.
-        let is_unsure = to.zone != from.zone && self.others.iter().any(|other| labels.missing(*other).0);
-        if is_unsure { self.rank(to) < self.rank(from) } else { self.rank(to) <= self.rank(from) }
+        self.replaces.is_none_or(|from| self.rank(to) <= self.rank(from))
     }
 
     fn considers(&self, to: &Candidate<'_>) -> bool {
@@ -270,6 +274,10 @@ impl Request<'_> {
                 None => ready.push(((self.rank(to.location), to.is_degraded), to)),
                 Some(obstacle) => blocked.push((self.rank(to.location), obstacle)),
             }
+        }
+        // A copy to a degraded node may never finish.
+        if self.need == Need::Urgent && ready.iter().any(|(_, to)| !to.is_degraded) {
+            ready.retain(|(_, to)| !to.is_degraded);
         }
         let best = ready.iter().map(|(rank, _)| *rank).min();
         let is_worse = best.zip(self.replaces).is_none_or(|((rank, _), from)| rank > self.rank(from));

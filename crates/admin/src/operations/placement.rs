@@ -3,6 +3,7 @@
 use crate::cluster_view::ClusterView;
 use crate::node_status::Capacity;
 use crate::response::retryable_conflict;
+use crate::status_poll::median;
 use scatter_protocol::group::Descriptor;
 use scatter_protocol::placement::{
     Candidate, Domain, HostId, Labels, Limits, Location, Need, Obstacle, Request, canonical, weakened,
@@ -175,9 +176,4 @@ impl<'a> Planner<'a> {
 /// Returns the group's voters that are not `leaving`.
 pub(super) fn voters_without(group: &Descriptor, leaving: &[NodeId]) -> Vec<NodeId> {
     group.configuration.voters().map(|voter| voter.node).filter(|node| !leaving.contains(node)).collect()
-}
-
-fn median<T: Ord + Copy>(mut values: Vec<T>) -> Option<T> {
-    values.sort_unstable();
-    values.get(values.len() / 2).copied()
 }

@@ -349,7 +349,10 @@ async function runOperation(path, title, kind, target, form) {
     return update(failure(error, true));
   }
   update(
-    [...sentences(kind.describe(plan, target)), make("dl", null, fact("Impact", kind.impact(plan, target)))],
+    [
+      ...sentences(kind.describe(plan, target).concat(plan.warnings?.map((text) => "Warning: " + text))),
+      make("dl", null, fact("Impact", kind.impact(plan, target))),
+    ],
     kind.verb,
   );
   by("yes").onclick = async () => {

@@ -12,8 +12,8 @@ use std::time::Duration;
 pub struct SharedSettings {
     target_size: u8,
     min_size: u8,
-    resilience: bool,
-    zones: bool,
+    pub(super) resilience: bool,
+    pub(super) zones: bool,
     proximity: bool,
     max_replicas: u32,
     replace_after_ms: u64,
@@ -30,6 +30,15 @@ codec_struct!(SharedSettings {
     replace_after_ms,
     reserved_bytes
 });
+
+/// Returns how many of a group's `size` voters the node of `hint` may want to keep.
+pub(super) fn kept_voters(hint: &NodeHint, size: usize) -> usize {
+    match hint.settings {
+        Some(shared) if shared.resilience => size.min(shared.target_size.into()),
+        Some(_) => size,
+        None => size.or_bug(Bug::UnknownSettingsAgree, || 0),
+    }
+}
 
 impl Settings {
     /// Returns the settings that this node gossips.
@@ -55,8 +64,8 @@ impl Settings {
         let known = peers().filter_map(|hint| hint.settings.or_bug(Bug::PeerSettingsIgnored, || None));
         let all: Vec<SharedSettings> = known.chain([self.shared()]).collect();
         let mut agreed = self.clone();
+        agreed.target_size = usize::from(median(&all, |shared| shared.target_size)).clamp(1, MAX_MEMBERS);
         for shared in &all {
-            agreed.target_size = agreed.target_size.max(shared.target_size.into()).min(MAX_MEMBERS);
             agreed.min_size = agreed.min_size.max(shared.min_size.into()).min(agreed.target_size);
             agreed.switches.resilience |= shared.resilience;
             agreed.switches.zones |= shared.zones;

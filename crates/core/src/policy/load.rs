@@ -9,6 +9,7 @@
 //!
 //! `spread.rs` evens out replicas, bytes and leaders.
 
+use super::agreement::kept_voters;
 use super::damping::{Condition, Damping};
 use super::facts::{GroupLoad, Measure, Neighbour, Side};
 use super::nodes::BUSY_PERMILLE;
@@ -106,7 +107,7 @@ pub(super) fn split(
     // If each node hosts only one group, the split divides the members, so there must be enough members for two groups.
     // If nodes can host several groups, every member hosts both halves and needs capacity for one more replica.
     let has_capacity = if settings.one_group_per_node() {
-        roster.size() >= 2 * settings.min_size
+        roster.is_managed && roster.size() >= 2 * settings.min_size
     } else {
         roster.voters.iter().filter_map(|voter| voter.hint).all(|hint| hint.replicas < settings.max_replicas_per_node)
     };
@@ -123,9 +124,9 @@ pub(super) fn split(
 /// target size or as many voters as `source`, and must not depend more on one zone or host.
 fn keeps_tolerance(situation: &Situation<'_>, roster: &Roster<'_>, source: &Neighbour<'_>) -> bool {
     let theirs: Vec<_> = source.voters().filter_map(|node| situation.hint(node)).collect();
-    let may_shrink = roster.size() >= roster.target && theirs.iter().all(|hint| hint.settings.is_some());
-    (may_shrink || roster.size() >= source.voters().count())
-        && !weakens(situation.settings, &theirs, &roster.staying(&[]))
+    let size = source.voters().count();
+    let wanted = theirs.iter().map(|hint| kept_voters(hint, size)).fold(size.min(roster.target), usize::max);
+    roster.size() >= wanted && !weakens(situation.settings, &theirs, &roster.staying(&[]))
 }
 
 /// Proposes a merge with the successor if the two groups together are below the merge thresholds. The merged group

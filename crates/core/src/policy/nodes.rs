@@ -7,7 +7,7 @@ use crate::codec_struct;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::NodeId;
-use scatter_protocol::placement::{Candidate, HostId, Labels, Location};
+use scatter_protocol::placement::{Candidate, FILLING_PERMILLE, HostId, Labels, Location};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -133,11 +133,13 @@ impl NodeHint {
     }
 
     pub(super) fn candidate(&self) -> Candidate<'_> {
-        let has_reported = self.reported_at != Instant(0) || self.free_disk_bytes > 0;
+        // A node also shows no free space before its first report, and while it has a backlog of writes.
+        let has_space = self.usage.is_some_and(|usage| usage.disk_space_permille < FILLING_PERMILLE);
+        let is_behind = self.free_disk_bytes == 0 && (self.reported_at == Instant(0) || has_space);
         Candidate {
             node: self.node,
             location: self.location(),
-            is_responsive: self.health == Health::Alive && has_reported,
+            is_responsive: self.health == Health::Alive && !is_behind,
             is_degraded: self.degraded,
             free_bytes: self.free_disk_bytes,
             replicas: self.replicas,

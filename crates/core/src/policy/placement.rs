@@ -147,7 +147,9 @@ pub(super) fn pick_needed<'a>(
     rng: &mut Rng,
 ) -> Result<&'a NodeHint, Obstacle> {
     let fits = |hint: &NodeHint| place.others.iter().all(|other| other.node != hint.node);
-    pick(situation, roster, place, rng, fits).or_else(|why| borrow(situation, roster, place, rng, fits).ok_or(why))
+    // With one group per node, a node that hosts a replica is not worth waiting for.
+    let is_spare = |hint: &NodeHint| fits(hint) && (hint.replicas == 0 || !situation.settings.one_group_per_node());
+    pick(situation, roster, place, rng, is_spare).or_else(|why| borrow(situation, roster, place, rng, fits).ok_or(why))
 }
 
 /// Picks up to `wanted` nodes for new replicas, one at a time. Nodes that were already picked count as members of the

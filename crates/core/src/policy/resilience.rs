@@ -39,9 +39,10 @@ const MAX_LEARNER_WORK: f64 = 0.75;
 
 /// Proposes an urgent repair: replacing dead members, growing to the target size, or draining a node.
 pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
-    replace_lost(situation, roster, rng)
-        .or_else(|| grow(situation, roster, rng))
-        .or_else(|| drain(situation, roster, rng))
+    replace_lost(situation, roster, rng).or_else(|| match grow(situation, roster, rng) {
+        Some(growth) if growth.action.is_actionable() => Some(growth),
+        waiting => drain(situation, roster, rng).or(waiting),
+    })
 }
 
 /// Proposes an optional improvement to the group's membership.
@@ -123,8 +124,15 @@ fn shrink(situation: &Situation<'_>, roster: &Roster<'_>) -> Vec<NodeId> {
 fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
     let (size, target) = (roster.size(), roster.target);
     let wanted = target.checked_sub(size).filter(|wanted| *wanted > 0)?;
-    let place = Placement { others: roster.staying(&[]), replaces: None, need: roster.repair_need };
-    let (mut added, obstacle) = pick_many(situation, roster, place, wanted, rng);
+    let voters = roster.staying(&[]);
+    let place = |need| Placement { others: voters.clone(), replaces: None, need };
+    let (mut added, mut obstacle) = pick_many(situation, roster, place(roster.repair_need), wanted, rng);
+    // A fourth voter in three zones makes the group depend on one of them. A group that already tolerates a failure
+    // therefore waits, as for a drain, until all well placed nodes are ready.
+    if roster.tolerance(0, &[]) > Some(0) && weakens(situation.settings, &voters, &[&voters[..], &added[..]].concat()) {
+        (added, obstacle) = pick_many(situation, roster, place(Need::Drain), wanted, rng);
+        added.retain(|_| obstacle == Obstacle::NoNode);
+    }
     if added.is_empty() {
         return Some(blocked(Reason::NoCandidate { wanted, obstacle }));
     }
@@ -229,7 +237,9 @@ fn spread_domains(
     let without = |hint: &NodeHint| Placement::beside(roster.staying(&[hint.node]));
     let members = roster.staying(&[]).into_iter().map(|hint| (without(hint).crowding(hint), hint));
     let mut crowded: Vec<_> = members.filter(|(crowding, _)| *crowding > Crowding::default()).collect();
-    let holds = !crowded.is_empty() && settings.switches.zones;
+    // While the settings of others are unknown, the switch is on only as a precaution, which justifies no copy.
+    let is_wanted = roster.is_managed || own.settings.is_none_or(|shared| shared.zones);
+    let holds = !crowded.is_empty() && settings.switches.zones && is_wanted;
     if !memory.has_held(Condition::DomainShared, holds, settings.damping, now, rng) {
         return None;
     }
@@ -254,7 +264,7 @@ fn spread_domains(
 fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
     let (size, target) = (roster.size(), roster.target);
-    if settings.one_group_per_node() && roster.knows_settings {
+    if settings.one_group_per_node() && roster.is_managed {
         if let Some((removed, neighbour)) = divide_split_members(situation, roster) {
             let action = roster.change(situation, &[], removed).ok()?;
             return Some(Proposal { action, reason: Reason::Twin { neighbour } });
@@ -377,7 +387,7 @@ fn split_at_maximum(
         let action = roster.change(situation, &[joins], Vec::new()).ok()?;
         return Some(Proposal { action, reason: Reason::JoiningNode { node: joins.node } });
     }
-    let can_split = size >= 2 * settings.min_size && group.load.keys > 1;
+    let can_split = roster.is_managed && size >= 2 * settings.min_size && group.load.keys > 1;
     let by = if group.load.operations_per_second > 0 { Measure::Operations } else { Measure::Bytes };
     can_split.then_some(Proposal { action: Action::Split { by }, reason: Reason::AtMaximum { size, maximum } })
 }

@@ -1,5 +1,6 @@
 //! A group's members with their health, and the validation of proposed membership changes.
 
+use super::agreement::kept_voters;
 use super::damping::{Condition, Damping};
 use super::nodes::{Health, NodeHint};
 use super::placement::Need;
@@ -67,9 +68,9 @@ impl Voter<'_> {
 pub(super) struct Roster<'a> {
     pub(super) voters: Vec<Voter<'a>>,
     pub(super) learners: Vec<NodeId>,
-    /// True if the settings of all live voters are known. Otherwise one of them may want the group's present size.
-    pub(super) knows_settings: bool,
-    /// The number of voters that the group should have.
+    /// True if all live voters are known to have the resilience policy on.
+    pub(super) is_managed: bool,
+    /// The number of voters that the group should have. It keeps as many as any live voter may want.
     pub(super) target: usize,
     /// True if a voter is lost, or the group is below its target size.
     pub(super) lacks_voter: bool,
@@ -84,10 +85,9 @@ impl<'a> Roster<'a> {
         let (voters, learners): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.role == Role::Voter);
         let voters: Vec<_> = voters.into_iter().map(|member| voter(situation, member, memory, rng)).collect();
         let Situation { own, settings, now, .. } = *situation;
-        let mut peers = voters.iter().filter(|voter| voter.is_alive() && voter.node() != own.node);
-        let knows_settings = peers.all(|voter| voter.hint.is_some_and(|hint| hint.settings.is_some()));
-        let knows_settings = knows_settings.or_bug(Bug::UnknownSettingsAgree, || true);
-        let target = if knows_settings { settings.target_size } else { settings.target_size.max(voters.len()) };
+        let live = || voters.iter().filter(|voter| voter.is_alive()).filter_map(|voter| voter.hint);
+        let is_managed = live().all(|hint| hint.settings.is_some_and(|shared| shared.resilience));
+        let target = live().map(|hint| kept_voters(hint, voters.len())).fold(settings.target_size, usize::max);
         let lacks_voter =
             voters.len() < target || voters.iter().any(|voter| matches!(voter.state, VoterState::Lost { .. }));
         // A repair waits for a better placed node about as long as it waits for a dead voter. A sole copy never waits.
@@ -95,7 +95,7 @@ impl<'a> Roster<'a> {
             memory.has_held(Condition::Incomplete(own.node), lacks_voter, settings.replace_dead_after, now, rng);
         let repair_need = if is_late || voters.len() == 1 { Need::Urgent } else { Need::Repair };
         let learners = learners.into_iter().map(|member| member.node).collect();
-        Self { voters, learners, knows_settings, target, lacks_voter, repair_need }
+        Self { voters, learners, is_managed, target, lacks_voter, repair_need }
     }
 
     pub(super) fn size(&self) -> usize {

@@ -23,13 +23,11 @@ use super::surplus::{is_fuller, is_heavier};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::group::state::MAX_MEMBERS;
 use crate::rng::Rng;
+use scatter_protocol::placement::FILLING_PERMILLE;
 
 /// The highest utilization, in thousandths, to which the rules in this module may raise a node by moving load to it.
 /// The value leaves a margin below [`BUSY_PERMILLE`].
 const WARM_PERMILLE: u32 = 600;
-
-/// The disk usage, in thousandths of the capacity, at which a node starts to move data to nodes with emptier disks.
-const FILLING_PERMILLE: u32 = 700;
 
 /// The time between two decisions about a group, with default settings.
 const DRAW_INTERVAL_SECONDS: u64 = 5;

@@ -91,8 +91,8 @@ impl Driver {
             // the policies would move replicas off a node that might only be restarting.
             draining: self.draining || is_failing || lacks_space || self.phase == Phase::Stopping,
             full,
-            // The drain of a degraded node does not wait for room in its zone, which a failing disk cannot afford.
-            degraded: is_failing || is_slow && self.policy_runner.runner.settings.switches.leaders,
+            // The drain of a degraded node does not wait for room in its zone, which unusable replicas cannot afford.
+            degraded: is_failing || lacks_space || is_slow && self.policy_runner.runner.settings.switches.leaders,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
             joining: count(&["joining"]),
             leaders: count(&["leader"]),

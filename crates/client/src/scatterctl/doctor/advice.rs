@@ -315,7 +315,7 @@ const ALL: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "settings_differ",
-        "These settings should be equal on all nodes. Until they are, groups get the highest size that any node wants.",
+        "These settings should be equal on all nodes. Until they are, groups keep the size that any voter wants.",
         "Finish the rolling change, or correct the setting and restart the node. Find its address:",
         "scatterctl nodes",
     ),

@@ -2,6 +2,7 @@
 
 use super::fixture::Fixture;
 use crate::policy::Action;
+use crate::time::Instant;
 use crate::types::NodeId;
 
 #[test]
@@ -45,5 +46,7 @@ fn a_repair_prefers_a_degraded_node_to_a_second_member_in_one_zone() {
     fixture.zones(&["a", "b", "c", "c", "a"]);
     fixture.kill(3);
     fixture.node(4).degraded = true;
-    assert_eq!(fixture.change(1), Some((vec![4], vec![3], "member_lost")));
+    let first = fixture.decide_at(Instant(0).after(fixture.settings.replace_dead_after), 1).remove(0).action;
+    assert!(matches!(first, Action::ChangeMembers { add, .. } if add[0].0 == NodeId(4)));
+    assert_eq!(fixture.change(1), Some((vec![5], vec![3], "member_lost")), "the copy has not succeeded for long");
 }

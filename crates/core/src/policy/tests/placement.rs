@@ -84,6 +84,9 @@ fn a_missing_zone_is_not_a_further_zone() {
     let mut fixture = in_zones("abca?");
     fixture.kill(3);
     assert_eq!(fixture.change(1), Some((vec![5], vec![3], "member_lost")), "an unknown zone beats a shared one");
+    let mut fixture = in_zones("?bcac");
+    (fixture.node(3).draining, fixture.node(5).incoming) = (true, 2);
+    assert_eq!(obstacle(&mut fixture, 1), Some(Obstacle::Busy(NodeId(5))), "node 1 may be in zone a");
 }
 
 #[test]
@@ -132,4 +135,21 @@ fn one_node_changes_no_shared_setting_for_the_worse() {
     fixture.node(2).settings = None;
     let switches = odd.agreed(NodeId(1), &fixture.nodes).switches;
     assert!(switches.zones && !switches.proximity);
+}
+
+#[test]
+fn a_growing_group_never_comes_to_depend_on_one_zone() {
+    let mut fixture = in_zones("abcaab");
+    (fixture.settings.target_size, fixture.node(6).incoming) = (5, 2);
+    assert_eq!([1, 9000].map(|seconds| obstacle(&mut fixture, seconds)), [Some(Obstacle::Busy(NodeId(6))); 2]);
+    fixture.node(6).incoming = 0;
+    assert!(fixture.change(1).is_some_and(|(added, ..)| added.len() == 2 && added.contains(&6)));
+}
+
+#[test]
+fn a_group_that_cannot_divide_its_members_does_not_split() {
+    let mut fixture = Fixture::new(8).only(|on| on.resilience = true);
+    (fixture.members, fixture.settings.max_replicas_per_node) = ((1..=7).map(member).collect(), 1);
+    (fixture.node(8).replicas, fixture.node(2).settings) = (0, None);
+    assert_eq!(fixture.first(1), None);
 }
