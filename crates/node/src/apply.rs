@@ -41,7 +41,7 @@ use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::read_set;
 use scatter_core::ring::Key;
 use scatter_core::serving::Services;
-use scatter_core::store::StoreError;
+use scatter_core::store::{Store as _, StoreError};
 use scatter_core::txn::Call;
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot};
 use scatter_core::watch::WatchLimits;
@@ -226,12 +226,18 @@ pub fn start(
     store.on_ingested(move || loaded.push(Job::Ingested));
     let damaged = handle.clone();
     std::thread::Builder::new().name("damage".to_owned()).spawn(move || {
+        let mut known = 0;
         loop {
             store.await_damage();
             if let Some(error) = store.fatal_error() {
                 return events.push(Event::Fatal(fatal_store_message(&error)));
             }
             damaged.push(Job::Damaged);
+            // After a crash, a sole voter could not replay the entries that have read the lost records.
+            let lost = store.lost_spans().len();
+            if lost > known && store.flush().is_ok() {
+                known = lost;
+            }
         }
     })?;
     worker.begin_quarantine("the verdict precedes the node's restart");

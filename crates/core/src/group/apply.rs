@@ -24,6 +24,7 @@ use crate::entry::{Entry, EntryKind};
 use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
 use crate::planted::{Bug, OrBug};
+use crate::ring::Position;
 use crate::store::{Store, StoreError};
 use crate::time::LogTime;
 use crate::txn::TxnCommand;
@@ -62,6 +63,8 @@ pub(super) struct Scratch {
     pub(super) txn_records: BTreeMap<Bytes, Bytes>,
     /// This batch's changes to idempotency records.
     pub(super) idempotency: idempotency::Changes,
+    /// The writes of lost keys that this batch has left out.
+    pub(super) skipped_writes: Vec<(Position, Version)>,
     /// Encoded outcomes, for the fingerprint.
     outcomes: BytesMut,
 }

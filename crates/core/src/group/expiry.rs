@@ -113,7 +113,11 @@ impl<S: Store> StateMachine<S> {
     pub fn expired_at(&mut self, log_time: LogTime, limit: usize) -> Result<Vec<Expiry>, StoreError> {
         let sessions = self.transactions().sessions().deadlines().take_while(|(deadline, _)| *deadline <= log_time);
         let mut due: Vec<Expiry> = sessions.take(limit).map(|(_, id)| Expiry::Session { id }).collect();
-        due.extend(self.expired_in_indexes(log_time, limit - due.len())?);
+        match self.expired_in_indexes(log_time, limit - due.len()) {
+            // No rebuild will restore the index, and sessions must still expire.
+            Err(StoreError::Damaged) if self.is_sole_voter() => self.set_next_expiry(None),
+            listed => due.extend(listed?),
+        }
         Ok(due)
     }
 
@@ -123,10 +127,12 @@ impl<S: Store> StateMachine<S> {
         }
         let scan = self.scan_deadlines(log_time, limit)?;
         // A sole voter would halt at a damaged record, so it reads the records first. The next scan skips lost ones.
-        let mut records = scan.due.iter().filter_map(|expiry| of_expiry(self.tablets(), expiry));
-        if self.is_sole_voter() && records.any(|at| self.store().inspect(&at, &mut |_| {}) == Err(StoreError::Damaged))
-        {
-            return Ok(Vec::new());
+        if self.is_sole_voter() {
+            let mut records = scan.due.iter().filter_map(|expiry| of_expiry(self.tablets(), expiry));
+            match records.try_for_each(|at| self.store().inspect(&at, &mut |_| {})) {
+                Err(StoreError::Damaged) => return Ok(Vec::new()),
+                result => result?,
+            }
         }
         if scan.due.is_empty() && limit > 0 {
             self.set_next_expiry(scan.next);

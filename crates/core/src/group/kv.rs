@@ -215,8 +215,11 @@ impl<S: Store> ApplyContext<'_, S> {
         let is_single = !matches!(operation, Operation::Batch { .. });
         match self.try_execute(operation, version) {
             // The write concerns only a key that nobody can read, and takes one version whatever its result. A sole
-            // member can therefore leave it out, even if it was acknowledged before a restart.
-            Err(StoreError::Damaged) if is_single && self.state.has_one_member() => Ok(Outcome::Unknown),
+            // member can therefore leave it out, even if it was acknowledged before a restart. Its watchers get a reset.
+            Err(StoreError::Damaged) if is_single && self.state.has_one_member() => {
+                self.scratch.skipped_writes.extend(operation.keys().iter().map(|key| (key.position(), version)));
+                Ok(Outcome::Unknown)
+            }
             result => result,
         }
     }

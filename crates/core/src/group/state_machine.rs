@@ -384,6 +384,7 @@ impl<S: Store> StateMachine<S> {
             self.transactions.publish_around(|| self.store.write(batch))?;
         }
         self.feed.append(changes);
+        self.scratch.skipped_writes.drain(..).for_each(|(position, version)| self.feed.note_gap(position, version));
         if let Some(moved) = moved {
             self.transactions.replace(moved);
         }

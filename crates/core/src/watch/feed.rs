@@ -132,6 +132,13 @@ impl Feed {
         self.records.extend(records);
     }
 
+    /// Records that a change at `position` may be missing at `revision`, so that older cursors get a reset.
+    pub(crate) fn note_gap(&mut self, position: Position, revision: Version) {
+        if let Some((_, segment)) = self.segments.range_mut(..=position.0).next_back() {
+            segment.floor = segment.floor.map(|floor| floor.max(revision));
+        }
+    }
+
     /// Iterates over the changes above `revision`.
     pub(crate) fn after(&self, revision: Version) -> impl ExactSizeIterator<Item = &Record> + DoubleEndedIterator {
         self.records.range(self.records.partition_point(|record| record.change.revision <= revision)..)

@@ -36,8 +36,9 @@ pub(super) fn open_direct(path: &Path) -> Result<File> {
     File::options().read(true).custom_flags(libc::O_DIRECT).open(path)
 }
 
+/// A direct read reports a medium error as `ENODATA`, and an integrity error as `EILSEQ`.
 pub(super) fn is_io_error(error: &Error) -> bool {
-    error.raw_os_error() == Some(libc::EIO)
+    matches!(error.raw_os_error(), Some(libc::EIO | libc::ENODATA | libc::EILSEQ))
 }
 
 /// The offsets of a file's bad pages, in ascending order.

@@ -76,6 +76,22 @@ fn expire_all(machine: &mut StateMachine<MapStore>) -> Vec<Expiry> {
 }
 
 #[test]
+fn a_skipped_write_invalidates_earlier_watch_cursors() {
+    for is_lost in [false, true] {
+        let (store, all) = (MapStore::new(), (Position::first(), None));
+        let mut machine = replica(&store, 1, range(0, 0), vec![(range(0, 0), 1, 0)]);
+        let (before, (at, _)) = (machine.state().revision, kv::store_key(machine.tablets(), &key(0)).unwrap());
+        machine.feed.presume_watched(before, crate::time::Instant(1));
+        if is_lost {
+            store.lose((at.clone(), [at, vec![0]].concat()));
+        }
+        fill(&mut machine, 2);
+        assert_eq!(machine.feed.is_complete(&all, before), !is_lost);
+        assert!(machine.feed.is_complete(&all, machine.state().revision));
+    }
+}
+
+#[test]
 fn replica_spans_several_tablets() {
     let store = MapStore::new();
     let tablets = vec![(range(0x80, 0xf0), 4, 500), (range(0xf0, 0x20), 2, 0), (range(0x20, 0x80), 9, -700)];

@@ -289,7 +289,8 @@ impl MarkFile {
         }
         if newest.is_some() && matches!(why, LogError::Transient(_)) {
             // An update of the unreadable copy would fail.
-            BadPages::find(&path).and_then(|bad| bad.erase(&path)).map_err(|error| unreadable(&path, &error))?;
+            let erased = BadPages::find(&path).and_then(|bad| bad.erase(&path));
+            erased.unwrap_or_else(|error| tracing::warn!(%error, "cannot repair the log's mark file"));
         }
         newest.map(|mark| Some(Self { file, path, mark })).ok_or(why)
     }

@@ -162,8 +162,11 @@ impl RocksStore {
         // A compaction rewrites a file of the last level only if a higher level overlaps it.
         self.rewrite_tombstones(&Vec::from_iter(leftovers.iter().map(|(_, range)| range.clone())))?;
         self.flush()?;
+        let queued = || self.inner.reclaim_queue.ranges.lock().len();
+        let queued_before = queued();
         for (bytes, range) in leftovers.iter_mut().rev() {
-            if left <= max_bytes / 2 {
+            // The whole files of a newly dropped range are cheaper to reclaim.
+            if left <= max_bytes / 2 || queued() > queued_before {
                 break;
             }
             // RocksDB reports no failure here. The next call measures the result.
