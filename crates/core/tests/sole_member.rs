@@ -130,3 +130,19 @@ fn only_readable_keys_expire() {
     let is_readable = |it: &Expiry| matches!(it, Expiry::Key { key: due, .. } if *due != key("lost"));
     assert!(due.len() == 3 && due.iter().all(is_readable), "{due:?}");
 }
+
+#[test]
+fn an_expiry_is_skipped_unless_it_is_replayed() {
+    for has_listed in [false, true] {
+        let (_, mut applier) = damaged(&[Role::Voter]);
+        if has_listed {
+            applier.execute(&ApplierTask::Expired { group: GROUP, due: LogTime(1) }, Instant(1)).unwrap();
+        }
+        let state = applier.state(GROUP).unwrap();
+        let body = vec![Expiry::Key { key: key("lost"), version: state.revision }].to_bytes();
+        let entries =
+            vec![(state.applied.next(), Entry { kind: EntryKind::Expire, clock: EntryClock::default(), body })];
+        applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
+        assert_eq!(applier.is_quarantined(GROUP), !has_listed);
+    }
+}

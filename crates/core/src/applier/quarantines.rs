@@ -13,8 +13,8 @@ use crate::group::{StateMachine, touches};
 use crate::input::Input;
 use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
-use crate::types::{GroupId, ReplicaName};
-use std::collections::BTreeSet;
+use crate::types::{ConfigurationVersion, GroupId, ReplicaName};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Each set holds only groups that have a state machine.
 #[derive(Default)]
@@ -29,6 +29,9 @@ pub(super) struct Quarantines {
     pub(super) failed: Option<GroupId>,
     /// True if a [sole member](super::sole_member) has skipped an entry since the last flush.
     pub(super) has_unflushed_skip: bool,
+    /// The configuration in which each group has last listed expired keys. Only a leader without a backlog of other
+    /// ballots lists them, so a sole member has itself proposed all later entries of that configuration.
+    pub(super) expiring: BTreeMap<GroupId, ConfigurationVersion>,
 }
 
 impl Quarantines {
@@ -54,6 +57,7 @@ impl Quarantines {
     pub(super) fn forget(&mut self, group: GroupId) {
         self.on_replaced(group);
         self.damaged.remove(&group);
+        self.expiring.remove(&group);
         self.reported.remove(&group);
     }
 }

@@ -1,8 +1,8 @@
 //! Lets a group's only member continue after an entry that needs a lost record, because no snapshot can rebuild it.
 //!
-//! The entry is applied as a no-op if local clients are waiting for it. This process has then proposed the entry, and
-//! no other replica applies it, so nobody has seen its result. A replayed entry may have been acknowledged, and still
-//! halts the replica.
+//! The entry is applied as a no-op if this process has proposed it, for waiting clients or for an expiry. No other
+//! replica applies it, so nobody has seen its result. A replayed entry may have been acknowledged, and still halts the
+//! replica.
 
 use super::{Applier, ApplyOutput};
 use crate::entry::{Entry, EntryKind};
@@ -22,9 +22,10 @@ impl<S: Store> Applier<S> {
     ) -> Result<(), StoreError> {
         for (next, is_awaited) in entries {
             let Some(machine) = self.machines.get_mut(&group) else { break };
-            let may_skip = is_awaited.or_bug(Bug::ReplayedEntrySkipped, || true)
-                && next.1.kind == EntryKind::Commands
-                && machine.state().has_one_member();
+            let has_listed = self.quarantines.expiring.get(&group) == Some(&machine.state().configuration.version);
+            let is_own =
+                next.1.kind == EntryKind::Commands && is_awaited || next.1.kind == EntryKind::Expire && has_listed;
+            let may_skip = is_own.or_bug(Bug::ReplayedEntrySkipped, || true) && machine.state().has_one_member();
             match machine.apply(std::slice::from_ref(&next)) {
                 Err(StoreError::Damaged) if may_skip => {
                     let noop = Entry { kind: EntryKind::Noop, clock: next.1.clock, body: Bytes::new() };

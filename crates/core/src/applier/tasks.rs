@@ -24,6 +24,7 @@ impl<S: Store> Applier<S> {
             ApplierTask::Expired { group, due } => {
                 let is_usable = !self.is_quarantined(*group);
                 let machine = self.machines.get_mut(group).filter(|_| is_usable);
+                self.quarantines.expiring.extend(machine.as_ref().map(|it| (*group, it.state().configuration.version)));
                 let (expired, next_expiry) =
                     match machine.map(|it| (it.expired_at(*due, MAX_EXPIRED), it.next_expiry())) {
                         Some((Err(StoreError::Damaged), _)) | None => (Vec::new(), None),

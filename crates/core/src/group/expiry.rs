@@ -126,7 +126,8 @@ impl<S: Store> StateMachine<S> {
             return Ok(Vec::new());
         }
         let scan = self.scan_deadlines(log_time, limit)?;
-        // A sole voter would halt at a damaged record, so it reads the records first. The next scan skips lost ones.
+        // A sole voter reads the records first, because it could not replay an expiry of a lost one. The next scan
+        // skips the lost records.
         if self.is_sole_voter() {
             let mut records = scan.due.iter().filter_map(|expiry| of_expiry(self.tablets(), expiry));
             match records.try_for_each(|at| self.store().inspect(&at, &mut |_| {})) {

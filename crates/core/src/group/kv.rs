@@ -215,7 +215,7 @@ impl<S: Store> ApplyContext<'_, S> {
         let is_single = !matches!(operation, Operation::Batch { .. });
         match self.try_execute(operation, version) {
             // The write concerns only a key that nobody can read, and takes one version whatever its result. A sole
-            // member can therefore leave it out, even if it was acknowledged before a restart. Its watchers get a reset.
+            // member can therefore leave it out, even if it was acknowledged before a restart. Its watches are reset.
             Err(StoreError::Damaged) if is_single && self.state.has_one_member() => {
                 self.scratch.skipped_writes.extend(operation.keys().iter().map(|key| (key.position(), version)));
                 Ok(Outcome::Unknown)
