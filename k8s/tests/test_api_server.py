@@ -17,6 +17,7 @@ from chart import (
     EVERYTHING_ON,
     MANIFESTS,
     PERMISSIVE,
+    PRODUCTION_VALUES,
     SECURED,
     SETS,
     UNPROTECTED,
@@ -251,6 +252,19 @@ def test_upgrade_keeps_security_off_until_enabled(helm: str, server: ApiServer, 
         assert (peers(), secrets()) == (mode, made)
     namespace.helm("rollback", "scatter", "--no-hooks")
     assert (peers(), secrets()) == ("allow", made)
+
+
+@pytest.mark.parametrize("helm", ["HELM3", "HELM"])
+def test_pods_can_be_replaced_by_hand(helm: str, server: ApiServer) -> None:
+    """Follows the steps for a broken cluster in docs/how-to/kubernetes.md."""
+    namespace = Namespace(server, helm)
+    namespace.deploy("install", PRODUCTION_VALUES)
+    for strategy in ("OnDelete", "RollingUpdate"):
+        option = f"--set=node.merge.StatefulSet.spec.updateStrategy.type={strategy}"
+        namespace.deploy("upgrade", PRODUCTION_VALUES, option)
+        assert namespace.get("statefulsets", APPS)[0]["spec"]["updateStrategy"]["type"] == strategy
+    # This upgrade restarts no node. A job would time out, because no kubelet runs it.
+    namespace.helm("upgrade", "scatter", str(CHART), "--reuse-values", "--timeout=30s")
 
 
 def test_force_conflicts_overrides_manual_scaling(server: ApiServer) -> None:

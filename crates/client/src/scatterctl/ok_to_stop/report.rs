@@ -107,7 +107,7 @@ struct Nodes {
 ///
 /// The admin server caches all three replies for equally long, but dates only the health. The ring that follows a new
 /// health report is therefore newer than the previous health report. From the second report on, no part dates from
-/// before the first request.
+/// before the first request, except that a large cluster reuses hosts and stalls for ten cache periods.
 #[derive(Default)]
 pub(super) struct Poller {
     health_at_ms: Option<u64>,

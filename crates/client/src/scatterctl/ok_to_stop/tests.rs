@@ -27,10 +27,14 @@ fn with(mut report: Value, path: &str, value: Value) -> Value {
 }
 
 fn ask(report: &Value, line: &str) -> Result<Verdict, Failure> {
+    ask_after(&cluster(3), report, line)
+}
+
+fn ask_after(earlier: &Value, report: &Value, line: &str) -> Result<Verdict, Failure> {
     let arguments = Arguments::try_parse_from(format!("scatterctl ok-to-stop {line}").split(' ')).expect(line);
     let Command::OkToStop(question) = arguments.command else { panic!("another command") };
     let parse = |report| serde_json::from_value::<Report>(report).expect("a report");
-    Verdict::new(&question, &[parse(cluster(3))], &parse(report.clone()))
+    Verdict::new(&question, &[parse(earlier.clone())], &parse(report.clone()))
 }
 
 fn exits<const N: usize>(report: &Value, lines: [&str; N]) -> [u8; N] {
@@ -82,9 +86,12 @@ fn recent_writes_and_drains_are_no_obstacle() {
 }
 
 #[test]
-fn only_a_dead_node_may_stop_without_a_majority() {
-    let report = with(with(cluster(3), "/nodes/1/state", json!("unreachable")), "/nodes/2/state", json!("dead"));
+fn a_dead_node_may_stop_unless_a_partition_could_hide_it() {
+    let sick = with(cluster(3), "/health/1/disk_full", json!(true));
+    assert_eq!(exits(&with(sick.clone(), "/nodes/2/state", json!("unreachable")), ["2"]), [4]);
+    let report = with(sick, "/nodes/2/state", json!("dead"));
     assert_eq!(exits(&report, ["0", "1", "2"]), [4, 4, 0]);
+    assert_eq!(exits(&with(report, "/nodes/1/state", json!("dead")), ["1", "2"]), [4, 4]);
 }
 
 #[test]
@@ -100,10 +107,15 @@ fn a_learner_does_not_count_yet_but_may_replace_any_voter() {
 }
 
 #[test]
-fn an_operation_or_election_blocks_only_the_members() {
-    for (path, value) in [("/groups/0/pending", json!("merge")), ("/groups/0/leader", Value::Null)] {
-        assert_eq!(exits(&with(cluster(3), path, value), ["1", "3"]), [4, 0], "{path}");
-    }
+fn an_election_blocks_only_the_members() {
+    assert_eq!(exits(&with(cluster(3), "/groups/0/leader", Value::Null), ["1", "3"]), [4, 0]);
+}
+
+#[test]
+fn only_a_slow_operation_blocks_its_healthy_members() {
+    let report = with(with(cluster(5), "/groups/0/pending", json!("merge")), "/health/2/unready", json!("held"));
+    assert_eq!(exits(&report, ["--any"]), [0]);
+    assert_eq!(["1", "2"].map(|node| ask_after(&report, &report, node).expect("a verdict").ok), [false, true]);
 }
 
 #[test]

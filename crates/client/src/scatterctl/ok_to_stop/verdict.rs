@@ -4,7 +4,7 @@ use super::OkToStop;
 use super::report::{Group, Node, Report};
 use super::voters::Voters;
 use crate::error::{Exit, Failure};
-use scatter_protocol::placement::canonical;
+use scatter_protocol::placement::{DEFAULT_ZONE, canonical};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -13,9 +13,6 @@ pub(super) const MAX_REASONS: usize = 10;
 
 /// The kind of reason for a view of the cluster that may lack groups or nodes.
 const INCOMPLETE: &str = "incomplete_view";
-
-/// The default of `node.zone`, which says nothing about where a node runs.
-const DEFAULT_ZONE: &str = "default";
 
 /// The command's answer, and its JSON output.
 #[derive(Serialize, Debug)]
@@ -106,8 +103,9 @@ fn select(question: &OkToStop, nodes: &[Node]) -> Result<(BTreeSet<String>, BTre
                 return Err(Failure::new(Exit::NotFound, format!("no {what} {name:?}; see `scatterctl nodes`")));
             }
             selected.extend(found);
-            let unplaced =
-                nodes.iter().filter(|node| node.state != "dead" && ["", unset].contains(&field(node).trim()));
+            let unplaced = nodes
+                .iter()
+                .filter(|node| node.state != "dead" && ["", unset].contains(&canonical(field(node)).as_str()));
             assumed.extend(unplaced.map(|node| node.id.clone()));
         }
         Ok(())
@@ -126,7 +124,7 @@ fn objection(group: &Group, index: &Voters<'_>, stops: impl Fn(&str) -> bool) ->
     for member in &group.members {
         let (node, is_voter) = (member.node.as_str(), member.role != "learner");
         voters += usize::from(is_voter);
-        if stops(node) && !index.is_down(node) {
+        if stops(node) && !index.is_down(node, group) {
             stopping.push(node);
             learners.extend((!is_voter).then_some(node));
         } else if is_voter && let Some(fault) = index.fault(node, group) {
@@ -151,7 +149,11 @@ fn objection(group: &Group, index: &Voters<'_>, stops: impl Fn(&str) -> bool) ->
         // The reports do not say which voter a learner replaces. The other learners do no harm, because the leader
         // promotes only healthy ones.
         ("membership_change", format!("{} may replace a healthy voter{faults}", named(&learners)), learners)
-    } else if let Some(pending) = &group.pending {
+    } else if let Some(pending) = &group.pending
+        && index.has_slow_operation(group)
+        && stopping.iter().any(|node| index.fault(node, group).is_none())
+    {
+        // An unhealthy member may stop, because the operation may be waiting for its restart.
         ("group_operation", format!("an operation is pending ({pending})"), Vec::new())
     } else if group.leader.is_none() {
         ("no_leader", "it has no leader".to_owned(), Vec::new())

@@ -12,6 +12,8 @@ pub(super) struct Voters<'a> {
     broken_links: BTreeSet<(&'a str, &'a str)>,
     replicas: BTreeMap<(&'a str, &'a str), &'a Replica>,
     failed_checks: BTreeMap<(&'a str, &'a str), &'a str>,
+    /// The groups with a pending operation, for each report.
+    pending: Vec<BTreeSet<&'a str>>,
     /// Each group's decided slot in the oldest report that has the group. The slots within one report are not
     /// comparable under load, because each node samples its own at a different time.
     required_slots: BTreeMap<&'a str, u64>,
@@ -39,13 +41,30 @@ impl<'a> Voters<'a> {
         // The admin server names only one group of a stalled node, so the node counts in none.
         let stalls = report.problems.iter().filter(|problem| problem.kind == "stalled");
         index.stalled.extend(stalls.filter_map(|problem| problem.node.as_deref()));
-        index.required_slots.extend(earlier.iter().chain([report]).rev().flat_map(decided_slots));
+        for report in earlier.iter().chain([report]).rev() {
+            index.required_slots.extend(decided_slots(report));
+            let pending = report.groups.iter().filter(|group| group.pending.is_some());
+            index.pending.push(pending.map(|group| group.id.as_str()).collect());
+        }
         index
     }
 
-    /// Returns true if gossip has declared the node dead. A node that is only unreachable may still serve its groups.
-    pub(super) fn is_down(&self, node: &str) -> bool {
-        self.states.get(node) == Some(&"dead")
+    /// Returns true if the node is known to be down. A node that is only unreachable may still serve the group. So may
+    /// a `dead` one, if the admin server is on the minority's side of a partition.
+    pub(super) fn is_down(&self, node: &str, group: &Group) -> bool {
+        let voters = || group.members.iter().filter(|it| it.role != "learner").map(|it| self.state(&it.node));
+        let reachable = voters().filter(|state| !matches!(*state, "dead" | "unreachable"));
+        self.state(node) == "dead" && reachable.count() > voters().count() / 2
+    }
+
+    fn state(&self, node: &str) -> &str {
+        self.states.get(node).copied().unwrap_or("unreachable")
+    }
+
+    /// Returns true if the group has a pending operation in every report. Most operations take milliseconds, and a
+    /// large ring may always have some.
+    pub(super) fn has_slow_operation(&self, group: &Group) -> bool {
+        self.pending.iter().all(|groups| groups.contains(group.id.as_str()))
     }
 
     pub(super) fn are_linked(&self, one: &str, other: &str) -> bool {
@@ -58,9 +77,9 @@ impl<'a> Voters<'a> {
     }
 
     fn node_fault(&self, node: &str) -> Option<String> {
-        let fault = match (self.states.get(node).copied(), self.health.get(node).copied()) {
-            (Some("dead"), _) => "is down",
-            (None | Some("unreachable"), _) | (_, None) => "is unreachable",
+        let fault = match (self.state(node), self.health.get(node).copied()) {
+            ("dead", _) => "is down",
+            ("unreachable", _) | (_, None) => "is unreachable",
             (_, Some(NodeHealth { unready: Some(reason), .. })) => return Some(format!("is not ready ({reason})")),
             _ if self.stalled.contains(node) => "is stalled",
             (_, Some(health)) if health.disk_full == Some(true) => "has a full disk or a large backlog",
