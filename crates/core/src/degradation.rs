@@ -41,7 +41,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL_AFTER_LOSS: Duration = Duration::from_millis(50);
 
-/// The retransmission delay of a link that fails its path checks. It equals the timeout of a check.
+/// The retransmission delay of a node whose links mostly fail their path checks. It equals the timeout of a check.
 const FAILED_PATH_DELAY: Duration = Duration::from_secs(2);
 
 /// The state from which a node decides whether it is degraded.
@@ -82,11 +82,15 @@ impl Detector {
     }
 
     /// Returns the peers that this node should treat as degraded, because their own announcement may be stuck behind a
-    /// lost packet. A node without a working link blames no peer.
-    pub fn peers_to_avoid(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        let has_working_link =
-            self.best_link(now, Stage::Retransmission).is_some_and(|delay| delay < micros(FAILED_PATH_DELAY));
-        self.failed_paths.iter().copied().filter(move |_| has_working_link)
+    /// lost packet. A node blames no peer if most of its own links fail.
+    pub fn peers_to_avoid(&self) -> impl Iterator<Item = NodeId> {
+        let is_to_blame = |node: &NodeId| self.links.get(node).is_none_or(Link::loses_large_packets);
+        self.failed_paths.iter().copied().filter(move |node| !self.most_paths_fail() && is_to_blame(node))
+    }
+
+    /// A wrong MTU often belongs to a host or a zone, whose nodes still reach each other.
+    fn most_paths_fail(&self) -> bool {
+        2 * self.links.values().filter(|link| link.loses_large_packets()).count() > self.links.len()
     }
 
     /// Returns the peers that must be sent a [`Probe::Request`] now.
@@ -136,7 +140,8 @@ impl Detector {
         }
         let Some((since, before)) = self.last.replace((now, measured)) else { return };
         // A lost packet also blocks the probes behind it, so silence is no sign of recovery.
-        if !self.failed_paths.is_empty() && self.links.values().all(|link| link.report(now).is_none()) {
+        let silent = self.links.values().filter(|link| link.report(now).is_none()).count();
+        if (silent > 0 && self.most_paths_fail()) || (silent == self.links.len() && !self.failed_paths.is_empty()) {
             self.verdict.pause_probation(Stage::Retransmission, now.since(since));
         }
         let cpu_time = measured.cpu_time.saturating_sub(before.cpu_time);
@@ -180,13 +185,10 @@ impl Detector {
             Stage::DiskRead => measured.disk_reads.mean_since(before.disk_reads).max(measured.test_read).map(micros),
             Stage::Fsync => measured.fsyncs.mean_since(before.fsyncs).map(micros),
             Stage::Apply => measured.applies.mean_since(before.applies).map(micros),
+            Stage::Retransmission if self.most_paths_fail() => Some(micros(FAILED_PATH_DELAY)),
             // A slow link has two ends. It counts against this node only if all of the node's links are slow.
-            Stage::Retransmission | Stage::Reply => self.best_link(now, stage),
+            Stage::Retransmission | Stage::Reply => self.links.values().filter_map(|link| link.delay(now, stage)).min(),
         }
-    }
-
-    fn best_link(&self, now: Instant, stage: Stage) -> Option<u32> {
-        self.links.values().filter_map(|link| link.delay(now, stage)).min()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of elections with degraded voters.
 
+use crate::harness::network::{Fate, Rule};
 use crate::harness::{Cluster, id};
 
 /// Returns a cluster whose leader A has just crashed. B has a shorter election timeout than C.
@@ -17,7 +18,7 @@ fn without_leader(degraded: &str) -> Cluster {
 
 #[test]
 fn degraded_voter_lets_a_healthy_one_win() {
-    for (degraded, leader) in [("", 'B'), ("B", 'C'), ("ABC", 'B')] {
+    for (degraded, leader) in [("", 'B'), ("B", 'C'), ("BC", 'B')] {
         let mut cluster = without_leader(degraded);
         cluster.run(600);
         assert_eq!(cluster.leader(), Some(leader), "degraded: {degraded}");
@@ -26,7 +27,9 @@ fn degraded_voter_lets_a_healthy_one_win() {
 
 #[test]
 fn degraded_voter_wins_if_no_healthy_one_campaigns() {
-    let mut cluster = without_leader("BC");
+    let mut cluster = without_leader("B");
+    let kind = Some("PreVote".to_owned());
+    cluster.network.rules.push(Rule { from: 'C', to: 'B', group: None, kind, fate: Fate::Drop });
     cluster.run(2000);
     assert_eq!(cluster.leader(), Some('B'));
 }

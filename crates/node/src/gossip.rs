@@ -121,8 +121,8 @@ impl GossipState {
     }
 
     /// Returns the peers that should get no work from this node, because the links to them lose large packets.
-    pub fn peers_to_avoid(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        self.gossip.detector().peers_to_avoid(now)
+    pub fn peers_to_avoid(&self) -> impl Iterator<Item = NodeId> {
+        self.gossip.detector().peers_to_avoid()
     }
 
     /// Returns the shortest recent round trip of the delay probes to `node`.

@@ -1,6 +1,5 @@
 //! Measures the delays between this node and one peer.
 
-use super::FAILED_PATH_DELAY;
 use super::measurements::{Connection, Timings};
 use super::probe::Report;
 use super::stage::{PerStage, Stage, micros};
@@ -98,6 +97,10 @@ impl Link {
         self.loses_large_packets = has_failed && (is_prompt || self.loses_large_packets);
     }
 
+    pub(super) fn loses_large_packets(&self) -> bool {
+        self.loses_large_packets
+    }
+
     pub(super) fn distance(&self) -> Option<Duration> {
         self.shortest.as_ref().filter(|shortest| shortest.samples >= MIN_DISTANCE_SAMPLES).map(Shortest::get)
     }
@@ -112,19 +115,12 @@ impl Link {
 
     /// Returns the delays that this end has measured.
     pub(super) fn delays(&self) -> PerStage {
-        let mut delays = self.delays;
-        if self.loses_large_packets {
-            delays[Stage::Retransmission] = micros(FAILED_PATH_DELAY);
-        }
-        delays
+        self.delays
     }
 
     /// Returns the longer of the delays that the two ends have measured. Only the sender notices a lost packet, and a
     /// process that is not running sends no probes.
     pub(super) fn delay(&self, now: Instant, stage: Stage) -> Option<u32> {
-        if self.loses_large_packets && stage == Stage::Retransmission {
-            return Some(micros(FAILED_PATH_DELAY));
-        }
         Some(self.report(now)?.link[stage].max(self.delays[stage]))
     }
 }

@@ -147,22 +147,25 @@ fn probation_pauses_while_its_cause_cannot_be_measured() {
     assert_eq!([Stage::Fsync, Stage::Reply].map(recovers_at), [Some(130), Some(30)]);
 }
 
-/// Three busy nodes, so that late replies alone degrade none of them.
-#[derive(Default)]
-struct Paths {
-    detectors: [Detector; 3],
+/// Busy nodes, so that late replies alone degrade none of them.
+struct Paths<const N: usize> {
+    detectors: [Detector; N],
     now: Instant,
 }
 
-impl Paths {
+impl<const N: usize> Paths<N> {
+    fn new() -> Self {
+        Self { detectors: std::array::from_fn(|_| Detector::default()), now: Instant(0) }
+    }
+
     /// Returns the number of seconds for which each node was degraded. Probes are lost without a `round_trip`.
-    fn run(&mut self, seconds: u32, round_trip: Option<Duration>, fails: fn(u64, u64) -> bool) -> [u32; 3] {
-        let mut degraded = [0; 3];
+    fn run(&mut self, seconds: u32, round_trip: Option<Duration>, fails: fn(u64, u64) -> bool) -> [u32; N] {
+        let mut degraded = [0; N];
         for _ in 0..seconds {
             self.now = self.now.after(1000 * MS);
             for (node, count) in degraded.iter_mut().enumerate() {
                 let (now, own) = (self.now, NodeId(node as u64));
-                self.detectors[node].set_peers(own, (0..3).map(|peer| (NodeId(peer), 0)));
+                self.detectors[node].set_peers(own, (0..N as u64).map(|peer| (NodeId(peer), 0)));
                 for peer in self.detectors[node].due_probes(now) {
                     let reply = self.detectors[peer.0 as usize].on_probe(now, own, Probe::Request { sent_at: now });
                     if let Some((reply, round_trip)) = reply.zip(round_trip) {
@@ -179,14 +182,14 @@ impl Paths {
         degraded
     }
 
-    fn avoided(&self) -> [Vec<u64>; 3] {
-        self.detectors.each_ref().map(|detector| detector.peers_to_avoid(self.now).map(|node| node.0).collect())
+    fn avoided(&self) -> [Vec<u64>; N] {
+        self.detectors.each_ref().map(|detector| detector.peers_to_avoid().map(|node| node.0).collect())
     }
 }
 
 #[test]
 fn node_is_degraded_for_as_long_as_all_its_paths_fail() {
-    let (mut paths, fails) = (Paths::default(), |from, to| from == 0 || to == 0);
+    let (mut paths, fails) = (Paths::<3>::new(), |from, to| from == 0 || to == 0);
     paths.run(10, Some(MS), fails);
     assert_eq!(paths.avoided(), [vec![], vec![0], vec![0]]);
     for round_trip in [Some(MS), None, Some(900 * MS)] {
@@ -198,14 +201,23 @@ fn node_is_degraded_for_as_long_as_all_its_paths_fail() {
 
 #[test]
 fn failed_paths_degrade_no_node_unless_they_single_it_out() {
-    assert_eq!(Paths::default().run(60, Some(MS), |from, to| from + to == 1), [0; 3], "one link");
+    assert_eq!(Paths::<3>::new().run(60, Some(MS), |from, to| from + to == 1), [0; 3], "one link");
 
-    let mut everywhere = Paths::default();
+    let mut everywhere = Paths::<3>::new();
     everywhere.run(4, Some(MS), |from, _| from == 0);
     assert_eq!(everywhere.run(60, Some(MS), |_, _| true), [0; 3], "one node notices a common fault first");
     assert!(everywhere.avoided().iter().all(Vec::is_empty));
 
-    let mut congested = Paths::default();
+    let mut congested = Paths::<3>::new();
     congested.run(5, Some(MS), |_, _| false);
     assert_eq!(congested.run(60, Some(900 * MS), |from, to| from == 0 || to == 0), [0; 3], "congestion");
+    assert!(congested.avoided().iter().all(Vec::is_empty));
+}
+
+#[test]
+fn minority_behind_a_lossy_uplink_is_degraded() {
+    let (mut paths, fails) = (Paths::<5>::new(), |from: u64, to: u64| (from < 2) != (to < 2));
+    paths.run(10, Some(MS), fails);
+    assert_eq!(paths.run(60, Some(MS), fails), [60, 60, 0, 0, 0]);
+    assert_eq!(paths.avoided().map(|peers| peers.len()), [0, 0, 2, 2, 2]);
 }

@@ -184,9 +184,9 @@ impl Replica {
         // A degraded node lets the healthy voters campaign first. It waits only once per lost leader, because it may be
         // the only voter that can win.
         let is_healthy_voter = |node| self.state.member_votes(node) && !cx.degraded.contains(&node);
-        if follower.leader.is_some()
+        if let Some(lost) = follower.leader
             && cx.degraded.contains(&self.state.name.node)
-            && self.state.others().into_iter().any(|other| is_healthy_voter(other.node))
+            && self.state.others().into_iter().any(|other| other.node != lost.node && is_healthy_voter(other.node))
         {
             return self.step_down_for(cx.config.election_max * 2, cx);
         }

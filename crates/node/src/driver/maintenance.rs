@@ -124,9 +124,10 @@ impl Driver {
         let round_trips = self.round_trips(|time| time.minimum);
         let Some(gossip) = &self.gossip else { return };
         let mut hints = gossip.node_hints(self.policy_runner.capacity());
-        let avoided = Vec::from_iter(gossip.peers_to_avoid(now));
+        let avoided = Vec::from_iter(gossip.peers_to_avoid());
         for hint in &mut hints {
-            hint.degraded |= avoided.contains(&hint.node);
+            // A draining node gets no work anyway, and the flag would make its drain urgent.
+            hint.degraded |= !hint.draining && avoided.contains(&hint.node);
         }
         // A node that an unsafe recovery has fenced (permanently excluded) counts as dead for all groups, even if
         // gossip reports it alive.

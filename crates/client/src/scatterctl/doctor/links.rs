@@ -18,19 +18,26 @@ pub(super) fn check(health: &Value, findings: &mut Findings) {
     let (nodes, lossy) = (list(health, "nodes"), PathError::DropsLargePackets.to_string());
     let reports = nodes.iter().map(|node| (format!("node {}", cell(&node["id"])), node));
     let (mut links, mut lossy_links) = (Vec::new(), BTreeMap::<String, usize>::new());
+    let mut ends = BTreeMap::<String, usize>::new();
     for (from, report) in reports.chain([("the admin server".to_owned(), health)]) {
         for link in list(report, "broken_links") {
             let (to, text) = (cell(&link["node"]), cell(&link["text"]));
             let is_lossy = text.starts_with(&lossy);
             *lossy_links.entry(to.clone()).or_default() += usize::from(is_lossy);
+            for end in [&report["id"], &link["node"]].into_iter().filter_map(Value::as_str) {
+                *ends.entry(end.to_owned()).or_default() += usize::from(is_lossy);
+            }
             if is_lossy || text.starts_with(NEW_CONNECTIONS_FAIL) || nodes.iter().any(|it| it["id"] == link["node"]) {
                 links.push((format!("the link from {from} to node {to} is broken: {text}"), to));
             }
         }
     }
-    let shared = lossy_links.into_iter().filter(|(_, count)| *count > 1).map(|(node, count)| {
-        (format!("node {node} loses large packets on its links with {count} servers; check its MTU"), node)
-    });
+    // A healthy node is also an end of several lossy links if the faulty host runs several servers.
+    let most = ends.values().max();
+    let shared =
+        lossy_links.into_iter().filter(|(node, count)| *count > 1 && ends.get(node) == most).map(|(node, count)| {
+            (format!("node {node} loses large packets on its links with {count} servers; check its MTU"), node)
+        });
     for (text, node) in shared.chain(links) {
         findings.add(KIND, text, None, Some(&node));
     }
