@@ -29,7 +29,7 @@ fn degraded_voter_lets_a_healthy_one_win() {
 fn degraded_voter_wins_if_no_healthy_one_campaigns() {
     let mut cluster = without_leader("B");
     let kind = Some("PreVote".to_owned());
-    cluster.network.rules.push(Rule { from: 'C', to: 'B', group: None, kind, fate: Fate::Drop });
+    cluster.network.rules.push(Rule { from: 'C', to: 'B', group: None, kind, fate: Fate::Lost });
     cluster.run(2000);
     assert_eq!(cluster.leader(), Some('B'));
 }
