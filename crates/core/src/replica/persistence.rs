@@ -103,8 +103,8 @@ impl ReplicaState {
     }
 
     pub(crate) fn truncate(&mut self, cx: &mut Context<'_>) {
-        // A quarantined replica sends no snapshot, so a lagging member with the only good copy needs the log. A shortage
-        // shows that a current member has offered a snapshot, and the log must not take more of its space.
+        // A quarantined replica sends no snapshot, so a lagging member with the only good copy needs the log.
+        // A shortage shows that a current member has offered a snapshot, whose space the log must not take.
         let lacks_space = cx.copy_space.shortage(self.name.group, cx.now.instant, cx.config).is_some();
         if self.rebuild.is_some() && !cx.low_disk_space && !lacks_space {
             return;
