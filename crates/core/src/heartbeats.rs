@@ -476,7 +476,8 @@ fn send_to_peer(effects: &mut Effects, to: NodeId, message: PeerMessage) {
 impl Replica {
     /// Returns true if this replica follows `from` in `member.ballot`, and has fsynced its promise of that ballot.
     fn follows(&self, from: NodeId, member: &HeartbeatGroup) -> bool {
-        let Role::Follower(follower) = &self.role else { return false };
+        // Only a group's own acknowledgements report a quarantine.
+        let (Role::Follower(follower), None) = (&self.role, &self.state.rebuild) else { return false };
         let durable = self.state.cursor.ballot == member.ballot && self.state.cursor.durable.is_some();
         let named = self.state.name.incarnation == member.incarnation && member.ballot.node == from;
         named && self.state.promised == member.ballot && durable && follower.leader == Some(member.leader())
@@ -610,7 +611,7 @@ impl Leader {
             ReadMode::Quorum if cx.has_many_replicas => peer.has_replied_recently(cx),
             ReadMode::Quorum => cx.now.instant.since(peer.replied_at) < suppression_time(cx.config),
         };
-        settled && answers && peer.holds_all(state.decided)
+        settled && answers && peer.holds_all(state.decided) && peer.rebuilds_until <= cx.now.instant
     }
 }
 

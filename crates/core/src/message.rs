@@ -169,7 +169,8 @@ pub enum Message {
         applied: Slot,
         /// The highest feature level that the follower supports.
         level: FeatureLevel,
-        /// The number of the follower's current freshness request, for bounded-staleness reads.
+        /// The number of the follower's current freshness request, for bounded-staleness reads. A quarantined
+        /// follower sends [`crate::durable::NodeRecord::numbers_after`] instead.
         freshness_request: u64,
         /// The free space of the follower's disk.
         disk_space: DiskSpace,

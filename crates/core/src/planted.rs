@@ -129,8 +129,7 @@ bugs! {
     /// A new leader adopts a membership change in Paxos phase 1, and proposes entries for later slots with promises
     /// from only the old voters.
     ProposesPastAdoptedConfiguration => "proposes-past-adopted-configuration",
-    /// A new leader adopts a configuration that does not directly follow the current one. So that such entries can
-    /// arise, this bug also makes leaders propose configurations after undecided slots, as release f889bf5 did.
+    /// A new leader adopts a configuration that does not directly follow the current one.
     AdoptsStaleConfiguration => "adopts-stale-configuration",
     /// A majority of the old voters decides a configuration without a joint quorum.
     OldMajorityDecidesConfiguration => "old-majority-decides-configuration",
@@ -800,6 +799,10 @@ bugs! {
     TransferIgnoresRebuild => "transfer-ignores-rebuild",
     /// A membership change keeps only quarantined voters.
     LastGoodCopyRemoved => "last-good-copy-removed",
+    /// A leader learns of a follower's quarantine only from its snapshot requests.
+    QuarantineUnreported => "quarantine-unreported",
+    /// A voter counts as the last good copy although it has not replied since the membership change began.
+    SilentCopyCounts => "silent-copy-counts",
     /// A quarantined leader waits for a new member, to which it sends no snapshot.
     QuarantinedAwaitsLearner => "quarantined-awaits-learner",
     /// A quarantined follower accepts the leadership.

@@ -47,6 +47,7 @@
 //! fsync-latency MS                sets the duration of every fsync
 //! fail-write A N                  lets N writes of the store succeed, and fails the next one
 //! damage A x                      loses the stored value of x, as a damaged block does
+//! stale-configuration A           appends to the log of a stopped node a configuration {A} that skips a version
 //! flush A                         makes the store durable
 //! disk-full A, disk-ok A          reports that the disk is full, or has space again
 //! disk-low A                      reports that the disk has space only for deletes
@@ -276,6 +277,7 @@ impl Runner {
                 cluster.input(node_letter(node), Input::PeerDown { node: crate::harness::id(node_letter(peer)) })
             }
             ["damage", node, key] => damage(cluster, node_letter(node), key),
+            ["stale-configuration", node] => cluster.host(node_letter(node)).disk.append_stale_configuration(),
             ["flush", node] => cluster.flush(node_letter(node)),
             ["fail-write", node, after] => {
                 cluster.host(node_letter(node)).store.set_fault(Fault::OneWriteAfter(after.parse().unwrap()))

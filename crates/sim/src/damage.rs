@@ -4,12 +4,17 @@
 //!   never falls while the process runs.
 //! - I122: once the faults have ended, every damaged replica is rebuilt, also in an idle group.
 
+mod last_copy;
+
+pub use last_copy::Detections;
+
 use crate::history::Time;
 use crate::invariants::{CheckResult, require, voters};
 use crate::plan::{MILLISECOND, Profile, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::group::StoreSpan;
+use scatter_core::input::Input;
 use scatter_core::store::{Read, Store, Visit};
 use scatter_core::types::{GroupId, ReplicaName, Slot};
 use std::collections::BTreeMap;
@@ -26,51 +31,96 @@ pub struct Damage {
     quarantined: BTreeMap<(usize, ReplicaName), (u64, Slot)>,
     /// The number of quarantines that a snapshot has ended.
     pub rebuilds: usize,
+    /// True from the first damaged block until all replicas are rebuilt after the faults.
+    pub(crate) is_active: bool,
+    /// The shape of each group when a block was last damaged.
+    shapes: BTreeMap<GroupId, last_copy::Shape>,
+    /// True if the run has ended with a loss that the nodes could not prevent.
+    pub(crate) has_excused_loss: bool,
 }
 
 impl Damage {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { random: Random::new(seed ^ SALT), quarantined: BTreeMap::new(), rebuilds: 0 }
+        Self {
+            random: Random::new(seed ^ SALT),
+            quarantined: BTreeMap::new(),
+            rebuilds: 0,
+            is_active: false,
+            shapes: BTreeMap::new(),
+            has_excused_loss: false,
+        }
     }
 }
 
 impl World {
     /// Damages blocks during the fault phase. An applier hears of the damage only later, so readers can meet it first.
     pub(crate) fn tick_damage(&mut self) -> CheckResult {
-        if self.plan.profile != Profile::Damage {
+        if !self.plan.has_damage {
             return Ok(());
         }
         let pause = self.damage.random.spread(20 * MILLISECOND, 200 * MILLISECOND);
         self.at(self.now + pause, Event::Damage);
-        if self.now < self.plan.duration && self.damage.random.permille(150) {
+        // Range transfers wait for rebuilds, so frequent damage would suppress them in the other profiles.
+        let chance = if self.plan.profile == Profile::Damage { 150 } else { 60 };
+        if self.now < self.plan.duration && !self.nemesis.is_paused && self.damage.random.permille(chance) {
             self.damage_block();
         }
         for host in 0..self.hosts.len() {
-            let process = self.hosts[host].process.as_mut().filter(|process| process.work.is_empty());
-            let Some(process) = process.filter(|_| self.damage.random.permille(500)) else { continue };
-            process.applier.review_quarantines().inputs.into_iter().try_for_each(|input| self.input(host, input))?;
+            let is_between_tasks = self.hosts[host].process.as_ref().is_some_and(|process| process.work.is_empty());
+            if is_between_tasks && self.damage.random.permille(500) {
+                self.review_quarantines(host)?;
+            }
         }
-        self.check_nothing_is_discarded()
+        self.check_nothing_is_discarded()?;
+        if self.damage.is_active { self.end_after_excused_loss() } else { Ok(()) }
     }
 
-    /// Checks I122, damages the idle groups, and checks it again.
-    pub(crate) fn check_rebuilds(&mut self) -> CheckResult {
-        if self.plan.profile == Profile::Damage {
-            self.await_rebuilds()?;
-            (0..self.hosts.len()).for_each(|_| self.damage_block());
-            self.await_rebuilds()?;
+    /// Tells a host's applier about the lost spans of its store.
+    pub(crate) fn review_quarantines(&mut self, host: usize) -> CheckResult {
+        let target = &mut self.hosts[host];
+        let Some(process) = target.process.as_mut().filter(|_| target.disk.is_damaged()) else { return Ok(()) };
+        let inputs = process.applier.review_quarantines().inputs;
+        self.publish_quarantines(host, &inputs)?;
+        inputs.into_iter().try_for_each(|input| self.input(host, input))
+    }
+
+    /// Stops or resumes serving the replicas whose quarantines have changed, as a node does.
+    pub(crate) fn publish_quarantines(&mut self, host: usize, inputs: &[Input]) -> CheckResult {
+        for input in inputs {
+            let target = &mut self.hosts[host];
+            if let (Input::Quarantined { replica, is_quarantined }, Some(process)) = (input, &mut target.process) {
+                process.publish();
+                if *is_quarantined {
+                    process.services.on_deposed(&mut process.applier, replica.group, target.clock.instant(self.now));
+                    self.flush_txn_service(host)?;
+                }
+            }
         }
         Ok(())
     }
 
-    fn await_rebuilds(&mut self) -> CheckResult {
-        let end = self.now + REPAIR_BOUND;
-        loop {
+    /// Damages the idle groups of the `damage` profile, and checks I122 again.
+    pub(crate) fn check_idle_rebuilds(&mut self) -> CheckResult {
+        if self.plan.profile == Profile::Damage {
             self.run_until(self.now + SECOND)?;
-            let waits = |host: &usize| self.groups().into_iter().any(|group| self.is_unsound(*host, group));
-            let Some(host) = (0..self.hosts.len()).find(waits) else { return Ok(()) };
-            require(122, self.now < end, || format!("host {host} is not repaired\n{}", crate::run::describe(self)))?;
+            (0..self.hosts.len()).for_each(|_| self.damage_block());
         }
+        self.check_rebuilds()
+    }
+
+    /// Checks I122.
+    pub(crate) fn check_rebuilds(&mut self) -> CheckResult {
+        let end = self.now + REPAIR_BOUND;
+        while self.damage.is_active {
+            self.run_until(self.now + SECOND)?;
+            let waits = |(host, group): &(usize, GroupId)| self.is_unsound(*host, *group);
+            let waiting = self.members().into_iter().find(waits);
+            self.damage.is_active = waiting.is_some();
+            require(122, waiting.is_none() || self.now < end, || {
+                format!("{waiting:x?} is not repaired\n{}", crate::run::describe(self))
+            })?;
+        }
+        Ok(())
     }
 
     /// Destroys a few adjacent records of a random host, unless that could destroy a group's last good copy.
@@ -91,19 +141,24 @@ impl World {
         let span: StoreSpan = (keys[first].clone(), [&keys[last][..], &[0]].concat());
         self.note([60, host as u64, first as u64], || format!("host {host} loses the keys {span:?}"));
         store.lose(span);
+        self.damage.is_active = true;
+        self.damage.shapes = self.groups().into_iter().map(|group| (group, self.shape(group))).collect();
     }
 
-    /// Returns true if damaged blocks may have left a group without a good copy on another host.
+    /// Returns true if a group may have no good copy on another host.
     pub(crate) fn has_last_good_copy(&self, host: usize) -> bool {
-        self.plan.profile == Profile::Damage
-            && !self.groups().into_iter().all(|group| self.has_good_copy_without(group, host))
+        !self.groups().into_iter().all(|group| self.has_good_copy_without(group, host))
     }
 
     /// Returns true if the group has a voter besides `host` that has a current copy and no damaged replica. All other
     /// voters may be damaged.
     fn has_good_copy_without(&self, group: GroupId, host: usize) -> bool {
         let Some(newest) = self.observer.newest(group) else { return false };
-        let hosts = voters(&newest.configuration).into_iter().filter_map(|node| self.directory.get(&node).copied());
+        let voters = self.observer.configuration(group).map(voters).unwrap_or_default();
+        let hosts = voters
+            .into_iter()
+            .filter(|node| !self.observer.has_lost_disk(*node))
+            .filter_map(|node| self.directory.get(&node).copied());
         let is_sound = |other: &usize| *other != host && self.groups().iter().all(|it| !self.is_unsound(*other, *it));
         let is_current = |other: &usize| {
             let state = self.hosts[*other].process.as_ref().and_then(|process| process.applier.state(group));
@@ -114,9 +169,8 @@ impl World {
 
     /// Returns true if the host's replica is damaged or quarantined, or if the host is down and has had damage.
     fn is_unsound(&self, host: usize, group: GroupId) -> bool {
-        let Some(process) = &self.hosts[host].process else {
-            return self.hosts[host].disk.is_damaged();
-        };
+        let is_damaged = self.hosts[host].disk.is_damaged();
+        let Some(process) = self.hosts[host].process.as_ref().filter(|_| is_damaged) else { return is_damaged };
         let is_unreadable = |machine: &scatter_core::group::StateMachine<_>| {
             let mut reader = machine.state_reader();
             let mut reads =

@@ -71,6 +71,9 @@ impl World {
         process.loop_scheduled = false;
         let mut effects = Effects::default();
         let inputs: Vec<Input> = process.inbox.drain(..).collect();
+        if self.damage.is_active {
+            process.note_detections(&inputs, self.now);
+        }
         let space_reports = inputs
             .iter()
             .filter_map(|input| if let Input::DiskSpace { disk_space } = input { Some(*disk_space) } else { None });

@@ -25,6 +25,9 @@ impl World {
     fn profile(&self, host: usize) -> Profile {
         let Some(rules) = &self.plan.policies else { return Profile::default() };
         let mut flags = Flags::USAGE.with(Flags::DELAY_PROBES);
+        if rules.topology.is_some() {
+            flags = flags.with(Flags::HOSTS);
+        }
         if self.degradation(host).is_some() {
             flags = flags.with(Flags::DEGRADED);
         }
@@ -45,7 +48,7 @@ impl World {
 
     /// Handles a gossip timer event: ticks the engine if its deadline has passed.
     pub(crate) fn on_gossip_timer(&mut self, host: usize) -> CheckResult {
-        if !self.begin_gossip(host) {
+        if self.plan.policies.is_some() && !self.begin_gossip(host) {
             let epoch = self.hosts[host].epoch;
             self.at(self.now + START_INTERVAL, Event::Gossip(host, epoch));
             return Ok(());
@@ -66,7 +69,7 @@ impl World {
     /// Starts gossip once the node has joined a cluster and is online. Returns true if gossip is running.
     fn begin_gossip(&mut self, host: usize) -> bool {
         let Some(rules) = &self.plan.policies else { return false };
-        let settings = rules.gossip.clone();
+        let settings = scatter_gossip::Settings { host: rules.machine(host), ..rules.gossip.clone() };
         if self.hosts[host].process.as_ref().is_some_and(|process| process.gossip.is_some()) {
             return true;
         }

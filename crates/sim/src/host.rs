@@ -258,7 +258,9 @@ pub enum Connection {
 
 /// The in-memory state of a running node. A crash discards it.
 pub struct Process {
-    /// The admission control, which only the `overload` profile uses.
+    /// The times at which damage was detected.
+    pub detections: crate::damage::Detections,
+    /// The admission control, if the plan uses it.
     pub admission: crate::overload::Admission,
     /// The consensus core.
     pub node: Node,
@@ -404,11 +406,11 @@ impl Process {
         read.map(|read| (served.clone(), read))
     }
 
-    /// Publishes the current view of every local replica to readers.
+    /// Publishes the current view of every local replica to readers, unless the replica is quarantined.
     pub fn publish(&mut self) {
         let groups = self.applier.applied_slots().into_iter().map(|(group, _)| group);
         let served = groups.filter_map(|group| {
-            let tablets = self.applier.readable_tablets(group)?;
+            let tablets = self.applier.readable_tablets(group).filter(|_| !self.applier.is_quarantined(group))?;
             let state = self.applier.state(group)?;
             let (range, range_version) = (state.range.clone(), state.range_version);
             let gate = self.read_gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::closed()));
@@ -431,9 +433,9 @@ impl ReplicaLookup for Process {
     }
 }
 
-/// Returns true if `node` considers itself the leader of `group`.
-pub(crate) fn leads(node: &Node, group: GroupId) -> bool {
-    node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id()))
+/// Returns true if `node` considers itself the leader of `group`, and may serve its clients.
+pub(crate) fn leads(node: &Node, applier: &Machines<HostStore>, group: GroupId) -> bool {
+    node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id())) && !applier.is_quarantined(group)
 }
 
 impl Host {

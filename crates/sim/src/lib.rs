@@ -22,6 +22,7 @@ pub mod member_reads;
 pub mod nemesis;
 pub mod network;
 pub mod overload;
+pub mod placement;
 pub mod plan;
 pub mod policies;
 pub mod random;

@@ -13,8 +13,8 @@ mod planted;
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use scatter_sim::nemesis::steps::{FailureMode, Step, StepFault};
-use scatter_sim::plan::Profile;
-use scatter_sim::run::{Report, catch_panics, run};
+use scatter_sim::plan::{Plan, Profile};
+use scatter_sim::run::{Report, catch_panics, run_plan};
 use scatter_sim::txn::{CoordinationCounts, CutCounts};
 use std::io::Write;
 use std::path::PathBuf;
@@ -55,6 +55,9 @@ struct Run {
     /// Fault profile. By default each seed selects its own.
     #[arg(long)]
     profile: Option<Profile>,
+    /// Add no policies, damage or admission control to the profile.
+    #[arg(long)]
+    plain: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -83,9 +86,9 @@ struct PlantedArguments {
     /// Keep all hosts at this older feature level during the search.
     #[arg(long, requires = "profile")]
     level: Option<u16>,
-    /// Search the golden scripts instead of seeds.
-    #[arg(long, requires_all = ["find", "bug"], conflicts_with = "profile")]
-    scripts: bool,
+    /// Search the plans that add policies, damage and admission control to the profile.
+    #[arg(long, requires = "profile")]
+    combined: bool,
     /// Number of seeds to try for each bug before the search gives up.
     #[arg(long, default_value_t = 6000)]
     seeds: u64,
@@ -126,8 +129,9 @@ fn threads(asked: Option<usize>) -> usize {
 }
 
 fn run_seeds(arguments: &Run) -> bool {
+    let draw = if arguments.plain { Plan::plain } else { Plan::draw };
     if let Some(seed) = arguments.seed {
-        let report = run(seed, arguments.profile, arguments.trace);
+        let report = run_plan(draw(seed, arguments.profile), arguments.trace);
         if arguments.trace {
             print_line(&report.text);
         }
@@ -142,6 +146,7 @@ fn run_seeds(arguments: &Run) -> bool {
     print_line(&format!("seeds {from} to {}", from + arguments.seeds - 1));
     let bar = progress_bar(arguments.seeds);
     let next = AtomicU64::new(from);
+    let (rebuilds, losses) = (AtomicU64::new(0), AtomicU64::new(0));
     let stop = AtomicBool::new(false);
     let failed: Mutex<Vec<Report>> = Mutex::new(Vec::new());
     let totals: Mutex<(u64, u64, u64, CutCounts, CoordinationCounts)> = Mutex::default();
@@ -154,8 +159,10 @@ fn run_seeds(arguments: &Run) -> bool {
                     if seed >= from + arguments.seeds {
                         break;
                     }
-                    let report = run(seed, arguments.profile, false);
+                    let report = run_plan(draw(seed, arguments.profile), false);
                     bar.inc(1);
+                    rebuilds.fetch_add(report.rebuilds as u64, Ordering::Relaxed);
+                    losses.fetch_add(report.has_excused_loss.into(), Ordering::Relaxed);
                     if let Ok(mut totals) = totals.lock() {
                         totals.0 += report.events;
                         totals.1 += report.answered as u64;
@@ -182,6 +189,7 @@ fn run_seeds(arguments: &Run) -> bool {
     bar.finish_and_clear();
     let (events, answered, seconds, cuts, coordination) = totals.into_inner().unwrap_or_default();
     print_line(&format!("{events} events, {answered} answered operations, {seconds} virtual seconds"));
+    print_line(&format!("{rebuilds:?} rebuilds; {losses:?} runs ended early with an excused loss"));
     if cuts.requested > 0 {
         print_line(&cuts.to_string());
     }
@@ -191,7 +199,7 @@ fn run_seeds(arguments: &Run) -> bool {
     print_line(&coverage(&step_faults.into_inner().unwrap_or_default()));
     let failed = failed.into_inner().unwrap_or_default();
     for report in &failed {
-        print_line(&format!("replay: {}", replay(report)));
+        print_line(&format!("replay: {}{}", replay(report), if arguments.plain { " --plain" } else { "" }));
     }
     if failed.is_empty() {
         print_line(&format!("{} seeds passed", arguments.seeds));

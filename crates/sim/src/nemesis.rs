@@ -21,7 +21,7 @@ pub use actions::{Action, LeaseHazard};
 
 use crate::history::Time;
 use crate::invariants::CheckResult;
-use crate::plan::{Fault, Plan, SECOND};
+use crate::plan::{Fault, Plan, Profile, SECOND};
 use crate::random::Random;
 use crate::transport::Packet;
 use crate::world::{Event, World};
@@ -42,6 +42,8 @@ pub struct Nemesis {
     gap: Time,
     /// True once random fault injection has ended.
     pub stopped: bool,
+    /// True while the script of the `copies` profile chooses all faults itself.
+    pub(crate) is_paused: bool,
     /// The initial members whose disks were wiped during bootstrap, each with the time of the wipe. After such a wipe,
     /// bootstrap may never complete.
     pub wiped_in_bootstrap: Vec<(NodeId, Time)>,
@@ -132,6 +134,7 @@ impl Nemesis {
             faults: plan.faults.clone(),
             gap: plan.fault_gap,
             stopped: false,
+            is_paused: plan.profile == Profile::Copies,
             wiped_in_bootstrap: Vec::new(),
             replaced: Vec::new(),
             requested: Vec::new(),
@@ -222,6 +225,9 @@ impl World {
         }
         let wait = self.nemesis.random.below(self.nemesis.gap) + self.nemesis.gap / 4;
         self.at(self.now + wait, Event::Nemesis);
+        if self.nemesis.is_paused {
+            return Ok(());
+        }
         if self.nemesis.random.permille(300) && self.plan.policies.is_none() {
             self.repair()?;
         }

@@ -1,9 +1,8 @@
-//! The `overload` profile: writes pass the shipped admission control, with a tiny window and short timeouts.
+//! Writes and the commands of transactions pass the shipped admission control, with a tiny window and short timeouts.
 //!
-//! Clients give up after a refusal. The linearizability check then fails if a refused write has any effect.
+//! A refused command must have no effect. The linearizability check and the transaction oracle rely on that.
 
 use crate::history::Time;
-use crate::host::PendingRequest;
 use crate::invariants::CheckResult;
 use crate::plan::MILLISECOND;
 use crate::world::{Event, World};
@@ -49,6 +48,9 @@ impl World {
     /// # Errors
     /// Returns the first invariant violation.
     pub(crate) fn admit(&mut self, host: usize, request: RequestId, group: GroupId, command: Bytes) -> CheckResult {
+        if !self.plan.has_admission || self.now >= self.plan.duration {
+            return self.input(host, Input::Propose { request, group, command });
+        }
         let (now, timeout) = (Instant(self.now), self.random.spread(MILLISECOND, self.plan.client_timeout / 3));
         let write = Write { request, group, command, deadline: self.now + timeout };
         let request = Request { sender: 0, group, demand: Demand::READ, timeout: Duration::from_nanos(timeout) };
@@ -99,9 +101,7 @@ impl World {
     }
 
     fn refuse(&mut self, host: usize, write: &Write) -> CheckResult {
-        let pending = self.hosts[host].process.as_mut().and_then(|process| process.requests.remove(&write.request));
-        let Some(PendingRequest::Write { worker, attempt, .. }) = pending else { return Ok(()) };
-        self.reject_write(host, worker, attempt, Reply::Refused(Refused::Overloaded))
+        self.on_reply(host, write.request, Reply::Refused(Refused::Overloaded))
     }
 
     fn schedule_admission(&mut self, host: usize) {

@@ -1,10 +1,11 @@
 //! The plan that a seed determines: cluster size, settings, network and disk speeds, and the possible faults.
 //!
-//! Fresh seeds, named profiles and planted bugs all get their plans from [`Plan::draw`]. Each module draws from its own
-//! random stream, seeded with the seed XOR a salt, so that the modules' choices are independent.
+//! A profile determines a *plain* plan, which [`Plan::draw`] combines with further mechanisms. Each module draws from
+//! its own random stream, seeded with the seed XOR a salt, so that the modules' choices are independent.
 
 mod adverse;
 mod backups;
+mod combined;
 mod coordination;
 mod copies;
 mod cuts;
@@ -317,6 +318,10 @@ pub struct Plan {
     pub lifetimes: Option<Lifetimes>,
     /// The settings of policies and gossip, or `None` if both are disabled.
     pub policies: Option<PolicyPlan>,
+    /// True if blocks of the data stores are damaged.
+    pub has_damage: bool,
+    /// True if writes pass admission control during the fault phase.
+    pub has_admission: bool,
     /// The releases that the hosts run.
     pub releases: Releases,
     /// The scripted scenario to run after the fault phase.
@@ -341,6 +346,14 @@ impl Plan {
     /// profile had been named.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
+        let mut plan = Self::plain(seed, profile);
+        combined::add(&mut plan, seed % PLAN_SEEDS);
+        plan.adapted_to_policies()
+    }
+
+    /// Like [`Self::draw`], but with only the mechanisms of the profile itself.
+    #[must_use]
+    pub fn plain(seed: u64, profile: Option<Profile>) -> Self {
         let plan_seed = seed % PLAN_SEEDS;
         let profile = profile.unwrap_or_else(|| Profile::draw(plan_seed));
         let mut plan = match profile {
@@ -356,13 +369,22 @@ impl Plan {
             Profile::Overload => overload::draw(plan_seed),
             _ => Self::basic(plan_seed, profile),
         };
-        if let Some(policies) = &plan.policies {
-            plan.config.replace_after = policies.gossip.suspect_for + policies.settings.replace_dead_after;
-            // Simulated nodes have too few replicas for the default.
-            plan.config.many_replicas = 1 + (plan_seed % 32) as usize;
-        }
         plan.has_short_lane_ttl &= plan.max_lanes < 100;
-        Self { seed, profile, ..plan }
+        Self { seed, profile, ..plan }.adapted_to_policies()
+    }
+
+    fn adapted_to_policies(mut self) -> Self {
+        if let Some(policies) = &self.policies {
+            self.config.replace_after = policies.gossip.suspect_for + policies.settings.replace_dead_after;
+            // Simulated nodes have too few replicas for the default.
+            self.config.many_replicas = 1 + (self.seed % PLAN_SEEDS % 32) as usize;
+        }
+        self
+    }
+
+    /// Estimates the size of the workload's data.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        u64::from(self.keys) * (self.value_bytes as u64 / 2 + 10)
     }
 
     /// Draws the plan of a profile that is not derived from another one.
@@ -419,6 +441,8 @@ impl Plan {
             far_links: false,
             lifetimes: None,
             policies: None,
+            has_damage: false,
+            has_admission: false,
             reads,
             releases: Releases::shipped(),
             scenario: None,

@@ -68,9 +68,13 @@ pub(crate) fn run_all(arguments: &PlantedArguments) -> Result<bool, String> {
 
 /// Returns the start of the search if the arguments replace the recorded witnesses.
 fn requested_start(arguments: &PlantedArguments) -> Result<Option<Witness>, String> {
-    let Some(profile) = arguments.profile else { return Ok(arguments.scripts.then(|| Witness::Script(String::new()))) };
-    let mut cases =
-        (1..=PLANS_PER_ATTEMPT).map(|seed| Case { profile, seed, level: arguments.level.map(FeatureLevel) });
+    let Some(profile) = arguments.profile else { return Ok(None) };
+    let mut cases = (1..=PLANS_PER_ATTEMPT).map(|seed| Case {
+        profile,
+        seed,
+        is_combined: arguments.combined,
+        level: arguments.level.map(FeatureLevel),
+    });
     let scenario = |case: &Case| case.plan().scenario.map(|scenario| format!("{scenario:?}"));
     let start = cases.find(|case| arguments.scenario.is_none() || scenario(case) == arguments.scenario);
     Ok(Some(Witness::Run(start.ok_or("the profile has no such scenario")?)))
@@ -120,18 +124,12 @@ impl Checker<'_> {
 
     fn next_attempt(&self) -> Option<(Bug, u64, Witness)> {
         let mut uncaught = lock(&self.uncaught);
-        let is_open = |search: &Search| match search.start {
-            Witness::Run(_) => search.attempts < self.arguments.seeds,
-            Witness::Script(_) => search.attempts < self.scripts.len() as u64,
-            Witness::Test(_) => false,
-        };
+        let is_open =
+            |search: &Search| matches!(search.start, Witness::Run(_)) && search.attempts < self.arguments.seeds;
         let open = uncaught.iter_mut().filter(|(_, search)| is_open(search));
         let (bug, search) = open.min_by_key(|(_, search)| search.attempts)?;
-        let witness = match search.start {
-            Witness::Run(start) => Witness::Run(candidate(start, self.arguments.from + search.attempts)),
-            Witness::Script(_) => Witness::Script(self.scripts.keys().nth(search.attempts as usize)?.clone()),
-            Witness::Test(_) => return None,
-        };
+        let Witness::Run(start) = search.start else { return None };
+        let witness = Witness::Run(candidate(start, self.arguments.from + search.attempts));
         search.attempts += 1;
         Some((*bug, search.attempts, witness))
     }
@@ -167,13 +165,15 @@ impl Checker<'_> {
                 }
                 report.failure.map(|failure| failure.lines().take(1).collect())
             }
-            Witness::Script(name) => {
-                let expected = self.scripts.get(name)?;
-                let actual = std::panic::catch_unwind(|| golden::run_script(expected)).unwrap_or_default();
+            Witness::Script { name, shows, text } => {
+                let script = self.scripts.get(name)?;
+                let actual = std::panic::catch_unwind(|| golden::run_script(script)).ok()?;
                 if trace {
                     print_line(&actual);
                 }
-                (actual != *expected).then(|| "the trace differs".to_owned())
+                let mut lines = actual.lines().filter(|line| line.starts_with("  "));
+                let is_shown = lines.any(|line| Vec::from_iter(line.split_whitespace()).join(" ").contains(text));
+                (is_shown == *shows).then(|| "the trace has the symptom".to_owned())
             }
             Witness::Test(name) => run_core_test(name, bug).err(),
         }

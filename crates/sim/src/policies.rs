@@ -3,6 +3,7 @@
 use crate::history::Time;
 use crate::host::{PendingRequest, Process};
 use crate::invariants::{CheckResult, voters};
+use crate::placement::Topology;
 use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
@@ -45,6 +46,11 @@ pub struct PolicyPlan {
     pub capacity: u64,
     /// True if leaders know the round-trip times to other nodes.
     pub round_trips: bool,
+    /// The machines and disks, or `None` if the hosts differ only in their zones.
+    pub topology: Option<Topology>,
+    /// True if the plain plan has no policies. To save time, splits then respect [`Plan::max_groups`], and gossip stops
+    /// with the policies.
+    pub is_added: bool,
 }
 
 impl PolicyPlan {
@@ -53,7 +59,7 @@ impl PolicyPlan {
     pub(crate) fn draw(random: &mut Random, plan: &Plan) -> Self {
         let span = |random: &mut Random, min, max| Duration::from_millis(random.spread(min, max));
         let target_size = if plan.hosts >= 6 && random.permille(250) { 5 } else { 3 };
-        let bytes = u64::from(plan.keys) * (plan.value_bytes as u64 / 2 + 10);
+        let bytes = plan.data_bytes();
         let workers = (plan.clients * plan.lanes) as u64;
         let operations = workers * SECOND / (plan.think_time / 2 + 30 * MILLISECOND);
         let split_bytes = bytes / random.between(1, 8) + 2;
@@ -97,6 +103,8 @@ impl PolicyPlan {
             zones: if random.permille(500) { random.between(2, 4) as usize } else { 0 },
             capacity: operations.max(10),
             round_trips: random.permille(500),
+            topology: None,
+            is_added: false,
         }
     }
 }
@@ -166,7 +174,7 @@ impl Host for SimulatedHost<'_> {
 
     fn group(&self, group: GroupId) -> Option<LedGroup> {
         let Process { node, applier, .. } = self.process;
-        let state = applier.state(group).filter(|_| self.leads(group))?;
+        let state = applier.state(group).filter(|_| self.leads(group) && !applier.is_quarantined(group))?;
         Some(LedGroup {
             descriptor: state.descriptor(Some(node.id()), node.leadership(group)?.1),
             links: state.links.clone(),
@@ -202,20 +210,22 @@ impl World {
         let Some(Policies { runner: Some(runner), started, .. }) = &process.policies else { return Default::default() };
         let statuses = process.node.status(target.clock.now(self.now));
         let groups = || statuses.iter().map(|status| status.replica.group);
+        let (free_disk_bytes, disk_space_permille) = self.disk_usage(host);
         let load = Load {
             replicas: statuses.len() as u32,
             incoming: process.node.incoming() as u32,
             leaders: statuses.iter().filter(|status| status.role == "leader").count() as u32,
             bytes: groups().filter_map(|group| Some(process.applier.state(group)?.estimated_bytes())).sum(),
             operations_per_second: groups().map(|group| runner.meter.answered(group)).sum(),
-            free_disk_bytes: 1 << 40,
+            free_disk_bytes,
             uptime_seconds: clock.since(*started).as_secs(),
         };
         // Hosts differ in size. The smallest is saturated by about half of the workload.
         let cores = 1 + host as u64 % 3 / 2;
         let load_permille =
             (runner.meter.work() * 1000 / (rules.capacity * WORK_PER_OPERATION * cores)).min(1000) as u32;
-        let measured = Usage { load_permille, cpu_millicores: cores as u32 * 1000, ..Usage::default() };
+        let measured =
+            Usage { load_permille, disk_space_permille, cpu_millicores: cores as u32 * 1000, ..Usage::default() };
         (load, runner.usage(clock, measured))
     }
 
@@ -224,7 +234,8 @@ impl World {
     /// # Errors
     /// Returns the first invariant violation.
     pub(crate) fn poll_policies(&mut self, host: usize) -> CheckResult {
-        let Some(rules) = self.plan.policies.clone() else { return Ok(()) };
+        let Some(mut rules) = self.plan.policies.clone() else { return Ok(()) };
+        rules.settings.switches.split &= !rules.is_added || self.groups().len() < self.plan.max_groups;
         let epoch = self.hosts[host].epoch;
         let next = self.now + rules.period / 2 + self.random.below(rules.period);
         self.at(next, Event::Policies(host, epoch));
@@ -251,6 +262,7 @@ impl World {
             let text = || format!("host {host}: policy for {group}: {:?}: {}", proposal.action, proposal.reason);
             self.note([29, host as u64, group.0], text);
             if let Some(command) = command {
+                self.check_placement(host, group, &proposal)?;
                 self.submit_command(host, group, command)?;
             }
         }
@@ -359,10 +371,20 @@ impl World {
         }
     }
 
-    /// Disables all policies except the one that keeps groups at their target size.
+    /// Disables all policies except those that keep groups at their target size and spread.
     pub(crate) fn restrict_policies_to_repair(&mut self) {
         if let Some(rules) = &mut self.plan.policies {
-            rules.settings.switches = Switches { resilience: true, ..Switches::OFF };
+            rules.settings.switches = Switches { resilience: true, zones: rules.topology.is_some(), ..Switches::OFF };
+        }
+    }
+
+    /// Lets the policies start no further operation.
+    pub(crate) fn stop_policies(&mut self) {
+        self.policies_stopped = true;
+        if self.plan.policies.take_if(|rules| rules.is_added).is_some() {
+            for process in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
+                (process.gossip, process.policies) = (None, None);
+            }
         }
     }
 

@@ -43,6 +43,8 @@ pub struct Report {
     pub agreed_checks: usize,
     /// The number of quarantined replicas that were rebuilt.
     pub rebuilds: usize,
+    /// True if the run ended early, because undetected damage or a fault left a group without a good copy.
+    pub has_excused_loss: bool,
     /// The results of the watch and session clients.
     pub coordination: CoordinationCounts,
     /// The faults that were injected at a step of a group operation.
@@ -87,6 +89,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         let text = PANIC.with_borrow_mut(Option::take).unwrap_or_else(|| "a panic".to_owned());
         Err(InvariantViolation { number: 22, text })
     });
+    let result = if world.damage.has_excused_loss { check_history(&world) } else { result };
     let history = &world.workload.history;
     Report {
         seed,
@@ -97,6 +100,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
         agreed_checks: world.checks.agreed.len(),
         rebuilds: world.damage.rebuilds,
+        has_excused_loss: world.damage.has_excused_loss,
         shed_writes: world.workload.shed.unwrap_or_default(),
         cuts: world.txn.cuts.counts,
         coordination: world.txn.counts(),
@@ -109,8 +113,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
 }
 
 fn run_phases(world: &mut World) -> CheckResult {
-    let scenario = world.plan.scenario;
-    world.note([0; 3], || format!("scenario: {scenario:?}"));
+    world.trace.note(0, [0; 3], || format!("{:?}", world.plan));
     begin(world)?;
     if world.plan.profile == Profile::Degraded {
         world.run_degraded()?;
@@ -128,6 +131,7 @@ fn run_phases(world: &mut World) -> CheckResult {
         }
     }
     world.restrict_policies_to_repair();
+    world.check_rebuilds()?;
     world.progress_with_one_down()?;
     progress(world)?;
     resize(world)?;
@@ -137,7 +141,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     world.disconnect_lock_waiters()?;
     world.run_scenario()?;
     quiesce(world)?;
-    world.check_rebuilds()?;
+    world.check_idle_rebuilds()?;
     converge(world)?;
     check_far_links(world)?;
     world.check_reads_answered()?;
@@ -200,17 +204,17 @@ pub(crate) fn progress(world: &mut World) -> CheckResult {
     Err(world.stuck(format!("no progress {PROGRESS_BOUND} ns after healing\n{status}")))
 }
 
-/// I36: after healing, the policies bring every group to its target size if there are enough nodes.
+/// I36, I137: after healing, the policies give every group its target size and spread, as far as the nodes allow.
 fn resize(world: &mut World) -> CheckResult {
     let end = world.now + PROGRESS_BOUND;
-    while !world.is_at_size() {
+    while !world.is_at_size() || !world.is_spread() {
         if world.now >= end {
             let status = describe(world);
-            return Err(world.stuck(format!("groups are not at their target size after {PROGRESS_BOUND} ns\n{status}")));
+            return Err(world.stuck(format!("groups lack their size or spread after {PROGRESS_BOUND} ns\n{status}")));
         }
         world.run_until(world.now + 200 * MILLISECOND)?;
     }
-    world.policies_stopped = true;
+    world.stop_policies();
     Ok(())
 }
 
@@ -284,7 +288,7 @@ pub(crate) fn describe(world: &World) -> String {
         for status in process.node.status(host.clock.now(world.now)) {
             let name = status.replica;
             text.push_str(&format!(
-                "    {}.{} {} of {:?} in {}, decided {} applied {} flushed {}, {}\n",
+                "    {}.{} {} of {:?} in {}, decided {} applied {} flushed {}, {}{}\n",
                 name.group,
                 name.incarnation,
                 status.role,
@@ -294,6 +298,7 @@ pub(crate) fn describe(world: &World) -> String {
                 status.applied,
                 status.flushed,
                 members(status.configuration.as_ref()),
+                if process.applier.is_damaged(name.group) { ", damaged" } else { "" },
             ));
         }
     }
@@ -360,6 +365,10 @@ fn check_final_state(world: &mut World) -> CheckResult {
             }
         }
     }
+    check_history(world)
+}
+
+fn check_history(world: &World) -> CheckResult {
     let history = &world.workload.history;
     let linear = linearizability::check_with_applied(history, &world.applied_puts)
         .and_then(|()| linearizability::check_stale(history, &world.workload.stale));

@@ -4,7 +4,7 @@ mod reads;
 
 use crate::host::{PendingRequest, Process, ReadStep, Reader};
 use crate::invariants::{CheckResult, is_recorded, require};
-use crate::plan::{MICROSECOND, MILLISECOND, Profile, SECOND};
+use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::scan_clients::ScanReply;
 use crate::transport::Packet;
 use crate::workload::{Answer, ClientAction, ClientRequest};
@@ -13,7 +13,6 @@ use bytes::Bytes;
 use scatter_core::codec::Decode;
 use scatter_core::command::{Command, CommandOutcome, Outcome};
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::input::Input;
 use scatter_core::ring::Position;
 use scatter_core::serving::ReadBasis;
 use scatter_core::types::{GroupId, RequestId, Slot};
@@ -111,10 +110,7 @@ impl World {
                 self.record_traffic(host, group, position.clone());
                 let pending = PendingRequest::Write { worker, attempt, since: self.now, position };
                 let Some(request) = self.register_request(host, pending) else { return Ok(()) };
-                if self.plan.profile == Profile::Overload && self.now < self.plan.duration {
-                    return self.admit(host, request, group, command);
-                }
-                self.input(host, Input::Propose { request, group, command })
+                self.admit(host, request, group, command)
             }
             ClientRequest::Read { key, stale } => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };

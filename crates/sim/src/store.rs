@@ -77,6 +77,14 @@ impl HostStore {
         done
     }
 
+    /// Lets a check read the records that damaged blocks hide from the node.
+    pub(crate) fn without_damage<T>(&self, read: impl FnOnce() -> T) -> T {
+        let spans = self.store.take_lost_spans();
+        let result = read();
+        spans.into_iter().for_each(|span| self.store.lose(span));
+        result
+    }
+
     /// Returns the first version above `version` under which the key was written with attributes. No outcome reports
     /// the version of a released key, and the same batch may overwrite it.
     pub(crate) fn version_after(&self, key: &Key, version: Version) -> Option<Version> {

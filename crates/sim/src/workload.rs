@@ -252,7 +252,7 @@ impl Workload {
             next_attempt: 1,
             last_time: 0,
             stopped: false,
-            shed: (plan.profile == crate::plan::Profile::Overload).then_some(0),
+            shed: plan.has_admission.then_some(0),
             continuous: false,
             ttl_range_ms: (100, 1_000),
             only_reads: false,

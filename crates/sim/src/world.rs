@@ -500,7 +500,13 @@ impl World {
     pub(crate) fn leads(&self, host: usize, group: GroupId) -> bool {
         let now = self.hosts[host].clock.now(self.now);
         self.hosts[host].process.as_ref().is_some_and(|process| {
-            process.node.status(now).iter().any(|status| status.replica.group == group && status.role == "leader")
+            // The first test only saves time.
+            process.node.leadership(group).is_some_and(|(leader, _)| leader == Some(process.node.id()))
+                && process
+                    .node
+                    .status(now)
+                    .iter()
+                    .any(|status| status.replica.group == group && status.role == "leader")
         })
     }
 

@@ -3,7 +3,7 @@
 use scatter_core::Config;
 use scatter_core::entry::EntryKind;
 use scatter_sim::nemesis::steps::{FailureMode, Step};
-use scatter_sim::plan::{PLAN_SEEDS, Plan, Profile};
+use scatter_sim::plan::{Fault, PLAN_SEEDS, Plan, Profile};
 use scatter_sim::releases::Releases;
 use scatter_sim::run::{catch_panics, run};
 use scatter_sim::scenarios::Scenario;
@@ -80,6 +80,23 @@ fn four_in_five_runs_use_the_newest_level_and_the_others_upgrade_to_it() {
             assert!((1..newest.0).all(|level| releases.iter().any(|releases| releases.oldest.0 == level)));
         }
     }
+}
+
+#[test]
+fn policies_damage_and_admission_meet_in_every_profile() {
+    let named = Profile::ALL.iter().copied().filter(|profile| *profile != Profile::Degraded).map(Some);
+    for profile in named.chain([None]) {
+        let plans: Vec<Plan> = (1..=1_000).map(|seed| Plan::draw(seed, profile)).collect();
+        let permille = |has: fn(&Plan) -> bool| plans.iter().filter(|plan| has(plan)).count();
+        let policies = permille(|plan| plan.policies.as_ref().is_some_and(|rules| rules.topology.is_some()));
+        assert!(policies >= 400 && (policies <= 600 || profile.is_some()), "{profile:?}: {policies}");
+        assert!(permille(|plan| plan.has_damage) >= 200, "{profile:?}");
+        assert!(permille(|plan| plan.has_admission) >= 270, "{profile:?}");
+        assert!(permille(|plan| plan.policies.is_some() && plan.has_damage && plan.has_admission) >= 20, "{profile:?}");
+    }
+    let has = |profile, fault| Plan::draw(1, Some(profile)).faults.contains(&fault);
+    assert!(has(Profile::Copies, Fault::Crash) && has(Profile::Copies, Fault::Partition));
+    assert!(has(Profile::Damage, Fault::Members) && has(Profile::Damage, Fault::Wipe));
 }
 
 #[test]

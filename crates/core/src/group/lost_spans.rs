@@ -19,7 +19,8 @@ pub fn is_referenced(read: &impl Read, span: &StoreSpan) -> Result<bool, StoreEr
 }
 
 /// Returns true if the owner of `pieces` may read a key in `span`.
-pub(crate) fn touches(span: &StoreSpan, pieces: &[Piece]) -> bool {
+#[must_use]
+pub fn touches(span: &StoreSpan, pieces: &[Piece]) -> bool {
     let overlaps = |(start, end): StoreSpan| start < span.1 && span.0 < end;
     pieces.iter().any(|Piece { tablet, range, .. }| {
         // A deadline index is ordered by time, so all replicas that share the tablet read all of it.

@@ -398,7 +398,10 @@ impl ReplicaState {
         }
         self.pending_ack = Some(Acknowledgement { due: false, resend_from: None, ..ack });
         self.unreported.take_if(|_| has_news);
-        let freshness_request = self.freshness.next_request(cx);
+        // A quarantined replica serves no reads. It reports the quarantine with a number that no request has.
+        let is_quarantined = self.rebuild.is_some().or_bug(Bug::QuarantineUnreported, || false);
+        let freshness_request =
+            if is_quarantined { cx.record.numbers_after() } else { self.freshness.next_request(cx) };
         let applied = self.durably_applied(cx);
         let accepted = Message::Accepted {
             ballot: self.cursor.ballot,

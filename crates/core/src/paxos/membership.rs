@@ -137,9 +137,7 @@ impl MembershipChange {
     /// it lists are gone. During the pause, members with full disks write into their disk reserve
     /// ([`super::disk_space`]).
     fn must_wait(&mut self, undecided: bool) -> bool {
-        self.pauses_writes = undecided
-            .or_bug(Bug::ConfigurationAfterUndecided, || false)
-            .or_bug(Bug::AdoptsStaleConfiguration, || false);
+        self.pauses_writes = undecided.or_bug(Bug::ConfigurationAfterUndecided, || false);
         self.pauses_writes
     }
 }

@@ -136,6 +136,12 @@ impl MapStore {
         lock(&self.shared).lost.push(span);
     }
 
+    /// Removes and returns the lost spans. Their records become readable again.
+    #[must_use]
+    pub fn take_lost_spans(&self) -> Vec<StoreSpan> {
+        std::mem::take(&mut lock(&self.shared).lost)
+    }
+
     /// Makes the store report [unconfined damage](Store::has_unconfined_damage).
     pub fn mark_unconfined(&self) {
         lock(&self.shared).has_unconfined_damage = true;

@@ -1,12 +1,14 @@
 //! An in-memory log that survives a simulated process crash.
 
 use bytes::Bytes;
+use scatter_core::codec::Encode;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Recovered, RecoveredReplica, Tombstone, Write};
-use scatter_core::entry::Entry;
+use scatter_core::entry::{Entry, EntryKind};
+use scatter_core::group::{Configuration, Member, Role};
 use scatter_core::lineage::Lineage;
 use scatter_core::store::map::{MapBatch, MapStore};
 use scatter_core::store::{Batch, Read, Store, Visit};
-use scatter_core::types::{Ballot, GroupId, NodeId, ReplicaName, Slot};
+use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, ReplicaName, Slot};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
@@ -72,6 +74,18 @@ impl Disk {
                 let configuration = configuration.clone();
                 self.tombstones.push(Tombstone { replica, removed_by, merged, configuration });
             }
+        }
+    }
+
+    /// Appends a configuration that cannot follow the first one. Early releases could leave such an entry behind.
+    pub(crate) fn append_stale_configuration(&mut self) {
+        for log in self.replicas.values_mut() {
+            let Some((slot, (ballot, last))) = log.entries.last_key_value() else { continue };
+            let ReplicaName { node, incarnation, .. } = log.replica;
+            let members = vec![Member { node, incarnation, role: Role::Voter, address: String::new() }];
+            let body = Configuration { version: ConfigurationVersion(3), members }.to_bytes();
+            let accepted = (*ballot, Entry { kind: EntryKind::Configuration, clock: last.clock, body });
+            log.entries.insert(slot.next(), accepted);
         }
     }
 

@@ -192,6 +192,7 @@ impl World {
         }
         self.observer.check_ring_coverage()?;
         self.serve_applied(host, &done)?;
+        self.publish_quarantines(host, &done.inputs)?;
         self.watch_applied(host, &done);
         self.watch_machines(host, &done)?;
         self.check_waiters_woken(host)?;
@@ -207,12 +208,13 @@ impl World {
             }
         }
         for RequestOutcome { request, group, slot, outcome } in done.outcomes {
+            let is_sound = self.hosts[host].process.as_ref().is_some_and(|it| !it.applier.is_quarantined(group));
             self.on_write_applied(
                 host,
                 group,
                 slot,
                 request,
-                outcome.unwrap_or(CommandOutcome::Write(Outcome::Unknown)),
+                outcome.filter(|_| is_sound).unwrap_or(CommandOutcome::Write(Outcome::Unknown)),
             )?;
         }
         if done.moved.is_empty() {

@@ -79,6 +79,7 @@ impl World {
             catching_up: CatchUpTracker::new(node.groups()),
             services: Services::new(&mut applier, self.plan.watch_limits(), clocks.instant),
             txn: TxnService::default(),
+            detections: Default::default(),
             admission: Default::default(),
             node,
             applier,
@@ -123,6 +124,7 @@ impl World {
         }
         let disk_space = self.hosts[host].disk_space;
         self.execute(host, effects)?;
+        self.review_quarantines(host)?;
         self.start_txn_service(host)?;
         if disk_space < DiskSpace::Enough { self.report_disk_space(host, disk_space) } else { Ok(()) }
     }

@@ -9,7 +9,7 @@ use scatter_core::types::RequestId;
 
 impl World {
     /// Handles a reply that comes directly from the event loop, without passing through the state machine.
-    pub(super) fn on_reply(&mut self, host: usize, request: RequestId, reply: Reply) -> CheckResult {
+    pub(crate) fn on_reply(&mut self, host: usize, request: RequestId, reply: Reply) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let Some(pending) = process.requests.remove(&request) else { return Ok(()) };
         self.check_read_allowed(host, &pending, &reply)?;

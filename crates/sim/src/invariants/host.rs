@@ -8,7 +8,6 @@ use scatter_core::durable::Write;
 use scatter_core::effects::{ApplierTask, Effects};
 use scatter_core::entry::{DiskSpace, EntryKind};
 use scatter_core::message::{Envelope, Message};
-use scatter_core::planted::{self, Bug};
 use scatter_core::types::{GroupId, NodeId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,6 +91,9 @@ impl World {
             if ballot.node != process.node.id() {
                 continue;
             }
+            if self.damage.is_active && process.proposed.get(group).is_some_and(|(known, _)| known == ballot) {
+                entries.iter().try_for_each(|entry| self.check_good_copy_stays(ballot.node, *group, entry))?;
+            }
             let structural = entries.iter().any(|entry| entry.kind.is_structural());
             let is_closed = process.node.read_gate(*group).is_none_or(|gate| gate.is_revoked());
             require(25, !structural || is_closed, || {
@@ -104,11 +106,6 @@ impl World {
 
     /// I52: a leader proposes a configuration only when all its earlier proposals are decided.
     pub(crate) fn check_configuration_slot(&mut self, host: usize, writes: &[Write]) -> CheckResult {
-        // Skip the check while this deliberately planted bug is enabled. The simulator must catch the bug through the
-        // damage it causes, and this check would fail the run before that damage occurs.
-        if planted::on(Bug::AdoptsStaleConfiguration) {
-            return Ok(());
-        }
         let now = self.now;
         let target = &mut self.hosts[host];
         let clocks = target.clock.now(now);

@@ -5,12 +5,14 @@
 //! exact copies, and its nodes run the shipped code. Only handshakes cross between the two worlds: a connection would
 //! already be a violation.
 
+use super::Action;
+use super::faults::MAX_FAULT_TIME;
 use crate::disk::Disk;
 use crate::history::Time;
 use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::random::Random;
-use crate::world::World;
+use crate::world::{Event, World};
 use scatter_core::BootstrapConfig;
 use scatter_core::effects::Effects;
 use scatter_core::lineage::Standing;
@@ -38,16 +40,47 @@ impl World {
     /// Returns the first invariant violation.
     pub(crate) fn run_copies(&mut self, begin: fn(&mut Self) -> CheckResult) -> CheckResult {
         let mut random = Random::new(self.plan.seed ^ SALT);
-        self.run_until(WARM_UP)?;
+        self.warm_up()?;
         match random.below(5) {
             0 | 1 => self.restore_snapshot(&mut random),
             2 => self.found_second_cluster(&mut random),
             _ => {
                 let mut copy = Self::new(self.plan.clone(), false);
                 begin(&mut copy)?;
-                copy.run_until(WARM_UP)?;
+                copy.warm_up()?;
                 self.run_beside_copy(&mut copy, &mut random)
             }
+        }?;
+        self.nemesis.is_paused = false;
+        if !self.plan.faults.is_empty() {
+            self.plan.duration = self.now + WARM_UP;
+        }
+        Ok(())
+    }
+
+    /// Gives the nodes a history, which includes a crash or a partition if the plan has random faults.
+    fn warm_up(&mut self) -> CheckResult {
+        if !self.plan.faults.is_empty() {
+            self.run_until(SECOND)?;
+            self.disturb()?;
+            self.run_until(self.now + MAX_FAULT_TIME)?;
+        }
+        self.run_until(self.now + WARM_UP)
+    }
+
+    /// Injects one of the plan's random faults, if it has any.
+    fn disturb(&mut self) -> CheckResult {
+        let fault = (!self.plan.faults.is_empty()).then(|| *self.nemesis.random.pick(&self.plan.faults));
+        fault.map_or(Ok(()), |fault| self.inject(fault))
+    }
+
+    /// Crashes or isolates a host other than `spared`, if the plan has random faults.
+    fn disturb_bystander(&mut self, spared: [usize; 2]) {
+        let bystander = (0..self.hosts.len()).find(|host| !spared.contains(host) && !self.plan.faults.is_empty());
+        match bystander {
+            Some(host) if self.nemesis.random.permille(500) => self.crash_and_start(host),
+            Some(host) => self.at(self.now, Event::Action(Action::Isolate(host, self.now + 2 * SECOND))),
+            None => {}
         }
     }
 
@@ -80,6 +113,7 @@ impl World {
         self.hosts[host].disk = Disk::restore(&snapshot);
         self.observer.mark_disk_lost(node);
         self.nemesis.replaced.push((host, node));
+        self.disturb_bystander([host, witness]);
         self.power_on(host)?;
         for _ in 0..3 * SECOND / STEP {
             self.run_until(self.now + STEP)?;
@@ -125,7 +159,7 @@ impl World {
         stopped.iter().for_each(|host| self.power_off(*host));
         hosts.clone().try_for_each(|host| copy.start(host))?;
         self.run_both(copy, keeps_seeds, 3 * SECOND)?;
-        // Gossip connects all pairs of nodes, but these runs have none.
+        // Gossip connects all pairs of nodes, but not every run has gossip.
         for (host, other) in hosts.clone().flat_map(|host| hosts.clone().map(move |other| (host, other))) {
             copy.on_probe(host, &copy.hosts[other].address.clone())?;
         }
@@ -136,6 +170,9 @@ impl World {
             let (world, host) = (if random.permille(500) { &mut *self } else { &mut *copy }, random.index(hosts.end));
             world.crash(host);
             world.start(host)?;
+            if !keeps_seeds {
+                world.disturb()?;
+            }
         }
         self.run_both(copy, keeps_seeds, 2 * SECOND)?;
         self.nemesis.strays = None;

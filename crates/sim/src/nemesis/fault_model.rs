@@ -29,7 +29,7 @@ pub(super) struct RequestedVoters {
 impl World {
     /// Returns true if every group would keep its majority and a good copy after also losing `node`.
     pub(crate) fn may_lose(&self, node: NodeId) -> bool {
-        if self.directory.get(&node).is_some_and(|host| self.has_last_good_copy(*host)) {
+        if self.damage.is_active && self.directory.get(&node).is_some_and(|host| self.has_last_good_copy(*host)) {
             return false;
         }
         let groups = self.groups();

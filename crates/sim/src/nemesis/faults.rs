@@ -12,9 +12,12 @@ use scatter_core::entry::DiskSpace;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The longest duration of a basic fault.
+pub(super) const MAX_FAULT_TIME: Time = 6 * SECOND;
+
 impl World {
     pub(super) fn inject(&mut self, fault: Fault) -> CheckResult {
-        let end = self.now + self.random_duration(50 * MILLISECOND, 6 * SECOND);
+        let end = self.now + self.random_duration(50 * MILLISECOND, MAX_FAULT_TIME);
         match fault {
             Fault::Partition | Fault::Isolate | Fault::OneWay => self.cut(fault, end),
             Fault::Flap => {

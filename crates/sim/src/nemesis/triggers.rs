@@ -274,8 +274,7 @@ impl World {
         let Some(configuration) = self.observer.configuration(group) else { return Ok(()) };
         let here = |node: &NodeId| self.directory.get(node) == Some(&host);
         let (kept, gone): (Vec<NodeId>, _) = voters(configuration).into_iter().partition(here);
-        // A sole voter cannot repair damage that it finds later.
-        if kept.len() != 1 || gone.is_empty() || self.plan.profile == crate::plan::Profile::Damage {
+        if kept.len() != 1 || gone.is_empty() {
             return Ok(());
         }
         self.change_members(group, Vec::new(), gone)

@@ -6,19 +6,22 @@ use crate::random::Random;
 /// The salt of this module's random stream.
 const SALT: u64 = 0xda3a_6ed0;
 
-/// Draws a plan with the faults of another profile, except those that could remove a group's last good copy.
+/// The faults that remove copies. Only the combined plans have them.
+pub(super) const REMOVALS: [Fault; 7] = [
+    Fault::Members,
+    Fault::RemoveAndAdd,
+    Fault::StaleProposals,
+    Fault::Wipe,
+    Fault::Drain,
+    Fault::Rollback,
+    Fault::AtMembershipDecision,
+];
+
+/// Draws a plan with damage and the faults of another profile.
 pub(super) fn draw(seed: u64) -> Plan {
     let bases = [Profile::Crashes, Profile::Partitions, Profile::HandOver, Profile::Snapshots, Profile::Ring];
     let mut plan = Plan::basic(seed, *Random::new(seed ^ SALT).pick(&bases));
-    let removes = [
-        Fault::Members,
-        Fault::RemoveAndAdd,
-        Fault::StaleProposals,
-        Fault::Wipe,
-        Fault::Drain,
-        Fault::Rollback,
-        Fault::AtMembershipDecision,
-    ];
-    plan.faults.retain(|fault| !removes.contains(fault));
+    plan.faults.retain(|fault| !REMOVALS.contains(fault));
+    plan.has_damage = true;
     Plan { extra: Vec::new(), policies: None, scenario: None, keeps_one_down: false, keys: plan.keys + 6, ..plan }
 }

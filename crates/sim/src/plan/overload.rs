@@ -14,5 +14,5 @@ pub(super) fn draw(seed: u64) -> Plan {
     (plan.clients, plan.lanes, plan.keys) = (4, 3, plan.keys + 6);
     (plan.think_time, plan.duration) = (30 * MILLISECOND, plan.duration.min(8 * SECOND));
     plan.client_timeout = plan.client_timeout.max(plan.longest_queue());
-    Plan { scenario: None, ..plan }
+    Plan { scenario: None, has_admission: true, ..plan }
 }

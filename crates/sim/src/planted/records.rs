@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::Path;
 
 const HEADER: &str = "\
-# Each line names a planted bug and its check: `BUG PROFILE SEED [level LEVEL]`, `BUG script NAME` or `BUG test NAME`.
+# Each line names a planted bug and its witness, in a form that docs/internals/testing.md describes.
 # `make planted ARGS=--find` replaces the seeds that no longer work.
 ";
 
@@ -17,13 +17,16 @@ const HEADER: &str = "\
 pub(super) struct Case {
     pub(super) profile: Profile,
     pub(super) seed: u64,
+    /// False for the plain plan of the profile.
+    pub(super) is_combined: bool,
     /// An older feature level at which all hosts stay.
     pub(super) level: Option<FeatureLevel>,
 }
 
 impl Case {
     pub(super) fn plan(self) -> Plan {
-        let mut plan = Plan::draw(self.seed, Some(self.profile));
+        let draw = if self.is_combined { Plan::draw } else { Plan::plain };
+        let mut plan = draw(self.seed, Some(self.profile));
         self.level.into_iter().for_each(|level| plan.hold_level(level));
         plan
     }
@@ -34,8 +37,8 @@ impl Case {
 pub(super) enum Witness {
     /// A simulated run, which violates an invariant.
     Run(Case),
-    /// The name of a golden script, whose trace changes.
-    Script(String),
+    /// A golden script, whose trace shows or lacks a text only with the bug.
+    Script { name: String, shows: bool, text: String },
     /// The name of an integration test of the core, which fails.
     Test(String),
 }
@@ -43,11 +46,13 @@ pub(super) enum Witness {
 impl fmt::Display for Witness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Run(Case { profile, seed, level: None }) => write!(f, "{} {seed}", profile.name()),
-            Self::Run(Case { profile, seed, level: Some(level) }) => {
-                write!(f, "{} {seed} level {}", profile.name(), level.0)
+            Self::Run(Case { profile, seed, is_combined, level }) => {
+                write!(f, "{} {seed}{}", profile.name(), if *is_combined { " combined" } else { "" })?;
+                level.map_or(Ok(()), |level| write!(f, " level {}", level.0))
             }
-            Self::Script(name) => write!(f, "script {name}"),
+            Self::Script { name, shows, text } => {
+                write!(f, "script {name} {} {text}", if *shows { "shows" } else { "lacks" })
+            }
             Self::Test(name) => write!(f, "test {name}"),
         }
     }
@@ -61,16 +66,27 @@ pub(super) fn find_bug(name: &str) -> Result<Bug, String> {
 }
 
 fn parse(line: &str) -> Result<(&'static str, Witness), String> {
-    let (name, profile, seed, level) = match line.split(' ').collect::<Vec<_>>()[..] {
-        [name, "script", script] => return Ok((find_bug(name)?.name(), Witness::Script(script.to_owned()))),
-        [name, "test", test] => return Ok((find_bug(name)?.name(), Witness::Test(test.to_owned()))),
-        [name, profile, seed] => (name, profile, seed, None),
-        [name, profile, seed, "level", level] => (name, profile, seed, Some(level)),
-        _ => return Err("expected `BUG PROFILE SEED [level LEVEL]`, `BUG script NAME` or `BUG test NAME`".to_owned()),
+    let words: Vec<&str> = line.split(' ').collect();
+    let witness = match words[1..] {
+        ["script", name, verb @ ("shows" | "lacks"), ref text @ ..] => {
+            Witness::Script { name: name.to_owned(), shows: verb == "shows", text: text.join(" ") }
+        }
+        ["test", name] => Witness::Test(name.to_owned()),
+        [profile, seed, ref options @ ..] if profile != "script" => Witness::Run(parse_case(profile, seed, options)?),
+        _ => return Err("expected `PROFILE SEED`, `script NAME shows|lacks TEXT` or `test NAME`".to_owned()),
+    };
+    Ok((find_bug(words[0])?.name(), witness))
+}
+
+fn parse_case(profile: &str, seed: &str, options: &[&str]) -> Result<Case, String> {
+    let is_combined = options.first() == Some(&"combined");
+    let level = match options[usize::from(is_combined)..] {
+        [] => None,
+        ["level", level] => Some(FeatureLevel(level.parse().map_err(|error| format!("invalid level: {error}"))?)),
+        _ => return Err("expected `[combined] [level LEVEL]` after the seed".to_owned()),
     };
     let seed = seed.parse().map_err(|error| format!("invalid seed: {error}"))?;
-    let level = level.map(str::parse).transpose().map_err(|error| format!("invalid level: {error}"))?;
-    Ok((find_bug(name)?.name(), Witness::Run(Case { profile: profile.parse()?, seed, level: level.map(FeatureLevel) })))
+    Ok(Case { profile: profile.parse()?, seed, is_combined, level })
 }
 
 pub(super) fn read(path: &Path) -> Result<Records, String> {

@@ -16,7 +16,7 @@ use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::scan::{PageLimits, Scan};
 use scatter_core::serving::{ReadBasis, ReplicaRead};
-use scatter_core::store::Store;
+use scatter_core::store::{Store, StoreError};
 use scatter_core::time::LogTime;
 use scatter_core::types::GroupId;
 use scatter_core::wait::{Ask, Until};
@@ -138,7 +138,9 @@ impl World {
             && let Ok(read) = read.prepare(&served.context(process.served.get(&group), clock), None)
         {
             let page = read_page(&view, &served.tablets, &scan, limits, LogTime(0));
-            require(21, page.is_ok(), || format!("host {host} cannot read a page: {page:?}"))?;
+            require(21, matches!(page, Ok(_) | Err(StoreError::Damaged)), || {
+                format!("host {host} cannot read a page: {page:?}")
+            })?;
             let is_valid = read.finish(&served.gate, || clock).is_ok();
             reply = page.ok().flatten().filter(|_| is_valid).map_or(reply, ScanReply::Page);
         }
@@ -163,7 +165,7 @@ impl World {
     }
 
     pub(crate) fn believes_it_leads(&self, host: usize, group: GroupId) -> bool {
-        self.hosts[host].process.as_ref().is_some_and(|process| leads(&process.node, group))
+        self.hosts[host].process.as_ref().is_some_and(|process| leads(&process.node, &process.applier, group))
     }
 
     /// Checks that the applier's results have woken the affected long polls.

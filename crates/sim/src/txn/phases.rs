@@ -172,7 +172,7 @@ impl World {
     }
 
     /// Returns the host and group of every current member.
-    pub(super) fn members(&self) -> Vec<(usize, GroupId)> {
+    pub(crate) fn members(&self) -> Vec<(usize, GroupId)> {
         let members_of = |group| {
             let members = self.observer.configuration(group).into_iter().flat_map(|it| &it.members);
             members.filter_map(move |member| Some((*self.directory.get(&member.node)?, group)))

@@ -123,6 +123,7 @@ impl World {
                 self.queue_work(host, Work::Txn(TxnWork::ParkRead(attempt, key)));
             }
             Ok(Step::Done(response)) => self.respond(host, attempt, response.unwrap_or(Response::Refused)),
+            Err(StoreError::Damaged) => self.respond(host, attempt, Response::Refused),
             Err(error) => return require(21, false, || format!("host {host} cannot read: {error}")),
         }
         Ok(())

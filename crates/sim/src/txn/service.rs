@@ -15,8 +15,7 @@ use bytes::Bytes;
 use scatter_core::applier::ApplyOutput;
 use scatter_core::codec::Decode;
 use scatter_core::command::{CommandOutcome, Outcome};
-use scatter_core::effects::Reply;
-use scatter_core::input::Input;
+use scatter_core::effects::{Refused, Reply};
 use scatter_core::ring::{Key, Position};
 use scatter_core::serving::{ReadBasis, Wake};
 use scatter_core::time::{Instant, LogTime, nanos};
@@ -107,7 +106,9 @@ impl World {
             return Ok(());
         }
         let needs_leader = matches!(request, Request::Command(..) | Request::Part(_) | Request::Watch(_));
-        let Some(group) = process.find_at(position).filter(|it| !needs_leader || leads(&process.node, *it)) else {
+        let Some(group) =
+            process.find_at(position).filter(|it| !needs_leader || leads(&process.node, &process.applier, *it))
+        else {
             self.send(host, from, Packet::TxnResponse { attempt, response: Response::Refused }, false);
             return Ok(());
         };
@@ -140,7 +141,7 @@ impl World {
 
     fn propose_attempt(&mut self, host: usize, group: GroupId, attempt: u64, command: Bytes) -> CheckResult {
         let Some(request) = self.register_request(host, PendingRequest::Txn(attempt)) else { return Ok(()) };
-        self.input(host, Input::Propose { request, group, command })
+        self.admit(host, request, group, command)
     }
 
     /// Answers an open request.
@@ -153,6 +154,9 @@ impl World {
 
     /// Handles a reply of the event loop.
     pub(crate) fn on_txn_reply(&mut self, host: usize, attempt: u64, reply: &Reply) {
+        if *reply == Reply::Refused(Refused::Overloaded) {
+            self.txn.counts.count("commands refused by admission control", 1);
+        }
         match reply {
             Reply::ReadNow { .. } => self.continue_read(host, attempt, ReadBasis::Confirmed),
             Reply::Refused(_) => self.respond(host, attempt, Response::Refused),
@@ -186,7 +190,7 @@ impl World {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(Process { node, applier, services, txn, .. }) = &mut self.hosts[host].process else { return Ok(()) };
         services.resolver.set_fenced(node.fenced_count(), clock);
-        services.on_applied(applier, output, |_, group| leads(node, group), clock);
+        services.on_applied(applier, output, |applier, group| leads(node, applier, group), clock);
         services.feed_watches(applier, output, clock);
         if !self.plan.has_transactions() {
             return self.flush_txn_service(host);
@@ -231,10 +235,10 @@ impl World {
             TxnWork::Subscribe(request) => services.watches.subscribe(applier, &request, clock),
             TxnWork::Tick => {
                 let groups = open.values().map(|request| request.group).chain(scans.polled_groups());
-                for group in groups.filter(|group| !leads(node, *group)) {
+                for group in Vec::from_iter(groups.filter(|group| !leads(node, applier, *group))) {
                     services.on_deposed(applier, group, clock);
                 }
-                services.tick(applier, |_, group| leads(node, group), clock);
+                services.tick(applier, |applier, group| leads(node, applier, group), clock);
                 self.wake_waiters(host)?;
                 self.check_waiters_lead(host)?;
             }

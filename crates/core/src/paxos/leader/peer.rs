@@ -71,7 +71,7 @@ pub(crate) struct Peer {
     pub(crate) round_trip: Duration,
     pub(in crate::paxos) progress: Progress,
     /// The time until which the member is assumed to [rebuild](crate::paxos::rebuild) its replica.
-    pub(in crate::paxos) rebuilds_until: Instant,
+    pub(crate) rebuilds_until: Instant,
 }
 
 impl Peer {
@@ -114,6 +114,13 @@ impl Peer {
     /// Returns true if the member has replied to this leader at least once.
     pub(crate) fn has_replied(&self) -> bool {
         self.level > FeatureLevel(0)
+    }
+
+    /// Records a quarantine if the number of a freshness request consists only of the member's boot counter.
+    pub(super) fn note_quarantine(&mut self, number: u64, cx: &Context<'_>) {
+        if number != 0 && number == (number >> BOOT_BITS) << BOOT_BITS {
+            self.rebuilds_until = self.rebuilds_until.max(cx.now.instant.after(cx.config.election_max * 2));
+        }
     }
 
     /// Extracts the member's boot counter from the high bits of one of its request numbers.

@@ -184,6 +184,7 @@ impl Leading<'_> {
         let was_responsive = cx.now.instant.since(peer.replied_at) <= cx.health_window();
         peer.level = accepted.level;
         peer.disk_space = accepted.disk_space;
+        peer.note_quarantine(accepted.freshness_request, cx);
         let process = peer.boot_of(accepted.freshness_request);
         // If the member has restarted, ignore the applied slot that it reported before, because it may have to apply
         // entries again.

@@ -41,7 +41,7 @@ impl Leading<'_> {
         });
         let (state, peers) = (&*self.state, &self.leader.peers);
         let members = Readiness { state, peers, next: &next, added: &change.add, asked, caught_up, cx };
-        if !members.are_reachable(configuration) {
+        if !members.are_reachable(configuration) || !members.keep_good_copy(configuration) {
             return change.resume_writes();
         }
         let needs_full = members.need_full_disks(change.probed.is_some());
@@ -83,6 +83,26 @@ impl Readiness<'_> {
             |node| node == self.state.name.node || self.peers.get(&node).is_some_and(|peer| self.replies(peer));
         Quorum::majority(current).is_met(replies)
             && self.enough(true, |peer| self.has_data(peer.applied) || self.is_full_and_behind(peer))
+    }
+
+    /// Returns true unless the change removes a voter and keeps a quarantined one. In that case, another remaining
+    /// voter must have just shown that its copy is good.
+    fn keep_good_copy(&self, current: &Configuration) -> bool {
+        let is_good = |node: NodeId| match self.peers.get(&node) {
+            Some(peer) => {
+                let is_current = peer.through >= self.caught_up && self.has_data(peer.applied);
+                self.replies(peer) && is_current && peer.rebuilds_until <= self.cx.now.instant
+            }
+            None => self.state.rebuild.is_none(),
+        };
+        let is_quarantined = |node: NodeId| {
+            self.peers.get(&node).map_or(self.state.rebuild.is_some(), |peer| self.cx.now.instant < peer.rebuilds_until)
+        };
+        let is_at_risk = self.next.voters().any(|voter| is_quarantined(voter.node))
+            && current.voters().any(|voter| self.next.member(voter.node).is_none());
+        (!is_at_risk || self.next.voters().any(|voter| is_good(voter.node)))
+            .or_bug(Bug::SilentCopyCounts, || true)
+            .or_bug(Bug::LastGoodCopyRemoved, || true)
     }
 
     /// Returns true if the final configuration cannot be decided without a member whose disk is full.

@@ -10,6 +10,7 @@ use scatter_core::applier::{AppliedEntry, ApplyOutput};
 use scatter_core::command::CommandOutcome;
 use scatter_core::cut::{CutAction, CutCursor, CutId, CutOutcome, MAX_CUTS};
 use scatter_core::scan::PageLimits;
+use scatter_core::store::StoreError;
 use scatter_core::types::{FeatureLevel, GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,6 +41,7 @@ impl Process {
         }
         match self.applier.cut_view(cursor).map(|view| view.read(cursor, limits)) {
             Ok(Ok(Some(page))) => Ok(Response::Page(page)),
+            Ok(Err(StoreError::Damaged)) => Ok(Response::Refused),
             Ok(other) => Err(InvariantViolation { number: 86, text: format!("{cursor:?} is read as {other:?}") }),
             Err(missing) => Ok(Response::Missing(missing)),
         }

@@ -128,7 +128,8 @@ impl World {
             if oracle.last_writes.get(key).is_some_and(|(_, id)| machine.transactions().writer(key) == Some(*id)) {
                 continue;
             }
-            let stored = process.applier.read_with_attributes(group, key);
+            let stored =
+                self.hosts[host].disk.store.without_damage(|| process.applier.read_with_attributes(group, key));
             let is_extended = stored.as_ref().is_ok_and(|(_, it)| it.created().is_some() || !it.meta().is_empty());
             require(109, machine.state().has_integrity_level() || !is_extended, || {
                 format!("group {group} stores {stored:?} below the feature level")

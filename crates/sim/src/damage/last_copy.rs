@@ -1,0 +1,114 @@
+//! I139: no membership change or range transfer gives up a group's last good copy after the damage was detected.
+//!
+//! Damage counts as detected once the core of the damaged node has heard of its quarantine. A change that began earlier
+//! can still lose the last good copy, and so can a fault. Such a loss ends the run, because the group then waits for the
+//! operator.
+
+use crate::history::Time;
+use crate::host::Process;
+use crate::invariants::{CheckResult, InvariantViolation, require, voters};
+use crate::world::World;
+use scatter_core::codec::Decode;
+use scatter_core::entry::{Entry, EntryKind};
+use scatter_core::group::{Configuration, touches};
+use scatter_core::input::Input;
+use scatter_core::ops::{Decide, Pending};
+use scatter_core::store::Store;
+use scatter_core::types::{GroupId, NodeId};
+use std::collections::BTreeMap;
+
+/// The times from which a process's decisions must respect damage.
+#[derive(Default, Debug)]
+pub struct Detections {
+    /// The time at which the core heard of each current quarantine.
+    quarantined_at: BTreeMap<GroupId, Time>,
+    /// The last time at which the process ran no operation in each group.
+    idle_at: BTreeMap<GroupId, Time>,
+}
+
+impl Process {
+    /// Updates the detections before the core handles `inputs`.
+    pub(crate) fn note_detections(&mut self, inputs: &[Input], now: Time) {
+        let Detections { quarantined_at, idle_at } = &mut self.detections;
+        idle_at.extend(self.node.groups().filter(|group| self.node.busy(*group).is_none()).map(|group| (group, now)));
+        quarantined_at.retain(|group, _| self.applier.is_quarantined(*group));
+        for input in inputs {
+            if let Input::Quarantined { replica, is_quarantined: true } = input {
+                quarantined_at.insert(replica.group, now);
+            }
+        }
+    }
+}
+
+impl World {
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.observer.has_lost_disk(node)
+    }
+
+    fn process_of(&self, node: NodeId) -> Option<&Process> {
+        self.hosts[*self.directory.get(&node)?].process.as_ref().filter(|process| process.node.id() == node)
+    }
+
+    fn was_detected(&self, node: NodeId, group: GroupId, before: Time) -> bool {
+        let process = self.process_of(node).filter(|process| process.applier.is_quarantined(group));
+        process.and_then(|process| process.detections.quarantined_at.get(&group)).is_some_and(|at| *at < before)
+    }
+
+    /// Checks an entry that `leader` proposes, and has not adopted from an earlier leader.
+    pub(crate) fn check_good_copy_stays(&self, leader: NodeId, group: GroupId, entry: &Entry) -> CheckResult {
+        let Some(process) = self.process_of(leader) else { return Ok(()) };
+        let Some(state) = process.applier.state(group) else { return Ok(()) };
+        let began = process.detections.idle_at.get(&group).copied().unwrap_or_default();
+        let are_damaged = |nodes: Vec<NodeId>, groups: &[GroupId]| {
+            let mut left = nodes.into_iter().filter(|node| !self.is_lost(*node)).peekable();
+            left.peek().is_some() && left.all(|node| groups.iter().any(|group| self.was_detected(node, *group, began)))
+        };
+        let gives_up = match (entry.kind, &state.pending) {
+            (EntryKind::Configuration, _) => Configuration::from_all(entry.body.clone()).is_ok_and(|next| {
+                are_damaged(voters(&next), &[group]) && !are_damaged(voters(&state.configuration), &[group])
+            }),
+            (EntryKind::TransferDecide, Some(Pending::Target { transfer, .. })) => {
+                Decide::from_all(entry.body.clone()).is_ok_and(|decide| decide.commit.is_some())
+                    && are_damaged(voters(&state.configuration), &[group, transfer.source])
+            }
+            _ => false,
+        };
+        require(139, !gives_up, || format!("a {:?} entry leaves group {group} only quarantined voters", entry.kind))
+    }
+
+    /// Returns whether a node's replica overlaps a lost span, or `None` if the node runs no state machine of the group.
+    fn has_damaged_copy(&self, node: NodeId, group: GroupId) -> Option<bool> {
+        let applier = &self.process_of(node)?.applier;
+        let (tablets, spans) = (applier.tablets(group)?, self.hosts[self.directory[&node]].disk.store.lost_spans());
+        Some(spans.iter().any(|span| touches(span, &tablets.0)))
+    }
+
+    /// Ends the run if a group has no good copy, and has changed its voters or its range, or lost a voter's disk, since
+    /// the last block was damaged. Any other loss violates I122.
+    pub(crate) fn end_after_excused_loss(&mut self) -> CheckResult {
+        for group in self.groups() {
+            let shape = self.shape(group);
+            let has_changed = self.damage.shapes.get(&group) != Some(&shape);
+            let is_damaged = |node: &NodeId| self.has_damaged_copy(*node, group) == Some(true);
+            if has_changed && !shape.voters.is_empty() && shape.voters.iter().all(is_damaged) {
+                self.damage.has_excused_loss = true;
+                return Err(InvariantViolation { number: 122, text: format!("group {group} has no good copy") });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn shape(&self, group: GroupId) -> Shape {
+        let mut voters = self.observer.configuration(group).map(voters).unwrap_or_default();
+        voters.retain(|node| !self.is_lost(*node));
+        Shape { voters, range_version: self.observer.newest(group).map(|state| state.range_version) }
+    }
+}
+
+/// The properties of a group that decide which copies count.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Shape {
+    /// The voters that still have their disks.
+    voters: Vec<NodeId>,
+    range_version: Option<scatter_core::types::RangeVersion>,
+}
