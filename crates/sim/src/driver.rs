@@ -37,6 +37,9 @@ impl World {
         }
         let epoch = self.hosts[host].epoch;
         self.note_aligned(&input);
+        if matches!(input, Input::SnapshotStored { .. } | Input::Installed { .. }) {
+            self.report_spare_bytes(host);
+        }
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         process.inbox.push_back(input);
         if process.loop_scheduled {

@@ -24,12 +24,14 @@ impl World {
     /// Returns the profile that a host gossips about itself, which includes its draining flag.
     fn profile(&self, host: usize) -> Profile {
         let Some(rules) = &self.plan.policies else { return Profile::default() };
-        let mut flags = Flags::USAGE.with(Flags::DELAY_PROBES);
-        if rules.topology.is_some() {
-            flags = flags.with(Flags::HOSTS);
-        }
+        let mut flags = Flags::USAGE.with(Flags::DELAY_PROBES).with(Flags::HOSTS).with(Flags::SETTINGS);
         if self.degradation(host).is_some() {
             flags = flags.with(Flags::DEGRADED);
+        }
+        let now = self.hosts[host].clock.instant(self.now);
+        let mut shortages = self.hosts[host].process.iter().flat_map(|process| process.node.shortages(now));
+        if shortages.any(|shortage| shortage.must_move) {
+            flags = flags.with(Flags::DRAINING).with(Flags::DEGRADED);
         }
         if self.hosts[host].draining {
             flags = flags.with(Flags::DRAINING);
@@ -69,7 +71,8 @@ impl World {
     /// Starts gossip once the node has joined a cluster and is online. Returns true if gossip is running.
     fn begin_gossip(&mut self, host: usize) -> bool {
         let Some(rules) = &self.plan.policies else { return false };
-        let settings = scatter_gossip::Settings { host: rules.machine(host), ..rules.gossip.clone() };
+        let announced = Some(scatter_gossip::Announced::new(&rules.settings_of(host)));
+        let settings = scatter_gossip::Settings { announced, host: rules.machine(host), ..rules.gossip.clone() };
         if self.hosts[host].process.as_ref().is_some_and(|process| process.gossip.is_some()) {
             return true;
         }

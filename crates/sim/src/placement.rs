@@ -6,7 +6,7 @@ use crate::invariants::{CheckResult, require, voters};
 use crate::policies::PolicyPlan;
 use crate::random::Random;
 use crate::world::World;
-use scatter_core::policy::{Action, HostId, Proposal, Reason};
+use scatter_core::policy::{Action, HostId, Proposal, Reason, Settings};
 use scatter_core::types::{GroupId, NodeId};
 
 /// The size of a disk that no run fills.
@@ -19,6 +19,8 @@ pub struct Topology {
     pub machines: usize,
     /// The size of each host's disk during the fault phase.
     pub disk_bytes: Vec<u64>,
+    /// A host whose target size is lower than that of the others.
+    pub misconfigured: Option<usize>,
 }
 
 impl Topology {
@@ -26,11 +28,22 @@ impl Topology {
         let machines = if zones == 0 { 2 + random.index(hosts - 1) } else { zones * (1 + random.index(2)) };
         let disk =
             |_| if random.permille(400) { random.spread(data_bytes / 2, data_bytes * 8) } else { LARGE_DISK_BYTES };
-        Self { machines, disk_bytes: (0..hosts).map(disk).collect() }
+        let disk_bytes = (0..hosts).map(disk).collect();
+        Self { machines, disk_bytes, misconfigured: random.permille(300).then(|| random.index(hosts)) }
     }
 }
 
 impl PolicyPlan {
+    /// Returns a host's own settings.
+    pub(crate) fn settings_of(&self, host: usize) -> Settings {
+        let mut settings = self.settings.clone();
+        if self.topology.as_ref().is_some_and(|topology| topology.misconfigured == Some(host)) {
+            settings.target_size -= 2;
+            settings.min_size = settings.target_size;
+        }
+        settings
+    }
+
     /// Returns the machine of a host, as gossip reports it.
     pub(crate) fn machine(&self, host: usize) -> Option<HostId> {
         self.topology.as_ref().map(|topology| HostId((host % topology.machines) as u64))
@@ -61,6 +74,12 @@ impl World {
         let states = process.node.groups().filter_map(|group| process.applier.state(group));
         let used = states.map(|state| state.estimated_bytes()).sum::<u64>().min(size);
         (size - used, (used * 1000 / size) as u32)
+    }
+
+    /// Tells a host's core how much space incoming snapshots may use.
+    pub(crate) fn report_spare_bytes(&mut self, host: usize) {
+        let spare = self.placement_rules().map(|_| self.disk_usage(host).0);
+        self.hosts[host].process.iter_mut().for_each(|process| process.node.note_spare_bytes(spare));
     }
 
     fn hosts_of(&self, nodes: &[NodeId]) -> Vec<usize> {

@@ -247,6 +247,7 @@ impl World {
                 }
             }
         });
+        self.report_spare_bytes(host);
         self.update_gossip(host);
         if self.policies_stopped {
             return Ok(());
@@ -287,7 +288,7 @@ impl World {
             runner
         };
         let mut runner = policies.runner.take().unwrap_or_else(start);
-        runner.settings = rules.settings.clone();
+        runner.settings = rules.settings_of(host);
         let result = call(&mut runner, process, now);
         target.disk.absences = runner.absences.records(&runner.settings);
         process.policies.as_mut()?.runner = Some(runner);
@@ -384,6 +385,7 @@ impl World {
         if self.plan.policies.take_if(|rules| rules.is_added).is_some() {
             for process in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
                 (process.gossip, process.policies) = (None, None);
+                process.node.note_spare_bytes(None);
             }
         }
     }

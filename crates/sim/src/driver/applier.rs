@@ -168,6 +168,10 @@ impl World {
 
     /// Checks the applier's results, replies to clients, and reports the results to the event loop.
     fn on_work_done(&mut self, host: usize, done: ApplyOutput) -> CheckResult {
+        if self.damage.is_active && self.hosts[host].disk.is_damaged() {
+            // A damaged sole member skips writes, which the checks below would report.
+            self.end_after_excused_loss()?;
+        }
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let mut states = Vec::new();
         for group in done.inputs.iter().filter_map(reported) {

@@ -52,6 +52,13 @@ impl World {
         self.observer.check_ring_coverage()?;
         let mut recovered = self.hosts[host].disk.log.recovered();
         recovered.leave_out_applied(&reports);
+        let mut budget = self.plan.config.log_memory_bytes;
+        for replica in recovered.replicas.iter_mut().filter(|_| self.plan.has_damage) {
+            if let Some(applied) = flushed.get(&replica.replica.group) {
+                let entries = std::mem::take(&mut replica.entries);
+                replica.load_entries(entries, *applied, &mut budget);
+            }
+        }
         let clocks = self.hosts[host].clock.now(now);
         let (mut node, effects) = match Node::recover(self.config(host), boot, recovered, reports, clocks) {
             Ok(started) => started,

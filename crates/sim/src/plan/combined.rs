@@ -27,6 +27,11 @@ pub(super) fn add(plan: &mut Plan, seed: u64) {
     if let Some(policies) = &mut plan.policies {
         policies.topology = Some(Topology::draw(&mut random, plan.hosts, policies.zones, data_bytes));
     }
+    if plan.scenario.is_none() && random.permille(500) {
+        // Only a snapshot of several chunks needs spare space, and only a small cache leaves a backlog on disk.
+        plan.config.snapshot_chunk_bytes = plan.config.snapshot_chunk_bytes.min(1_000);
+        plan.config.log_memory_bytes = plan.config.log_memory_bytes.min(2_000);
+    }
     match plan.profile {
         Profile::Copies => {
             plan.faults = vec![Fault::Crash, Fault::CrashMany, Fault::Partition, Fault::Isolate, Fault::OneWay];
