@@ -1,9 +1,10 @@
 //! I139: no membership change or range transfer gives up a group's last good copy after the damage was detected.
 //!
 //! Damage counts as detected once the core of the damaged node has heard of its quarantine. A change that began earlier
-//! can still lose the last good copy, and so can a fault. Such a loss ends the run, because the group then waits for the
-//! operator.
+//! can still lose the last good copy, and so can a fault. Such a loss ends the run, because the group then waits for
+//! the operator.
 
+use crate::driver::status_of;
 use crate::history::Time;
 use crate::host::Process;
 use crate::invariants::{CheckResult, InvariantViolation, require, voters};
@@ -14,7 +15,7 @@ use scatter_core::group::{Configuration, touches};
 use scatter_core::input::Input;
 use scatter_core::ops::{Decide, Pending};
 use scatter_core::store::Store;
-use scatter_core::types::{GroupId, NodeId};
+use scatter_core::types::{GroupId, NodeId, RangeVersion, Slot};
 use std::collections::BTreeMap;
 
 /// The times from which a process's decisions must respect damage.
@@ -83,14 +84,26 @@ impl World {
         Some(spans.iter().any(|span| touches(span, &tablets.0)))
     }
 
+    /// Returns true if each voter is damaged, or needs entries that the damaged voters no longer have.
+    fn lacks_good_copy(&self, group: GroupId, voters: &[NodeId]) -> bool {
+        let (damaged, intact): (Vec<NodeId>, Vec<NodeId>) =
+            voters.iter().partition(|node| self.has_damaged_copy(**node, group) == Some(true));
+        let logs = damaged.iter().filter_map(|node| self.hosts[self.directory[node]].disk.log.replicas.get(&group));
+        let truncated = logs.map(|log| log.truncated).min().unwrap_or_default();
+        let is_outdated = |node: NodeId| {
+            let status = self.process_of(node).and_then(|process| status_of(&process.node, group));
+            status.is_some_and(|status| status.decided.max(Slot(1)) < truncated)
+        };
+        !damaged.is_empty() && intact.into_iter().all(is_outdated)
+    }
+
     /// Ends the run if a group has no good copy, and has changed its voters or its range, or lost a voter's disk, since
     /// the last block was damaged. Any other loss violates I122.
     pub(crate) fn end_after_excused_loss(&mut self) -> CheckResult {
         for group in self.groups() {
             let shape = self.shape(group);
             let has_changed = self.damage.shapes.get(&group) != Some(&shape);
-            let is_damaged = |node: &NodeId| self.has_damaged_copy(*node, group) == Some(true);
-            if has_changed && !shape.voters.is_empty() && shape.voters.iter().all(is_damaged) {
+            if has_changed && self.lacks_good_copy(group, &shape.voters) {
                 self.damage.has_excused_loss = true;
                 return Err(InvariantViolation { number: 122, text: format!("group {group} has no good copy") });
             }
@@ -110,5 +123,5 @@ impl World {
 pub(super) struct Shape {
     /// The voters that still have their disks.
     voters: Vec<NodeId>,
-    range_version: Option<scatter_core::types::RangeVersion>,
+    range_version: Option<RangeVersion>,
 }
