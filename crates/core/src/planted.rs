@@ -170,6 +170,10 @@ bugs! {
     GivesUpWithoutMajority => "gives-up-without-majority",
     /// A copy with a new address and new seeds dials the addresses that its original knew.
     FormerAddressDialled => "former-address-dialled",
+    /// The gossip of such a copy looks for a missing member at the original's address.
+    GossipDialsOriginal => "gossip-dials-original",
+    /// Gossip sends a load report without its host to a peer whose profile is still unknown.
+    LoadPrecedesHost => "load-precedes-host",
     /// A node stops because a copy of its cluster has seen a boot that the node lacks.
     CopyAccusesOriginal => "copy-accuses-original",
     /// The promise of a restored node counts like any other.

@@ -9,6 +9,7 @@ use crate::wire::{Datagram, tag};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::Encode;
 use scatter_core::group::Descriptor;
+use scatter_core::planted::{Bug, OrBug};
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId};
 use std::sync::Arc;
@@ -107,6 +108,10 @@ impl Gossip {
     }
 
     fn add_loads(&mut self, datagram: &mut Datagram, to: NodeId) {
+        // Only the peer's profile shows whether the reports must come with their hosts.
+        if self.nodes.get(to).and_then(Node::profile).is_none().or_bug(Bug::LoadPrecedesHost, || false) {
+            return;
+        }
         let supports = |flags| self.nodes.get(to).is_some_and(|node| node.announces(flags));
         let (supports_usage, supports_hosts) = (supports(Flags::USAGE), supports(Flags::HOSTS));
         let supports_settings = supports(Flags::SETTINGS);

@@ -204,7 +204,9 @@ impl World {
         }
         for datagram in outgoing {
             let message = PeerMessage::Gossip { datagram: datagram.bytes };
-            let address = Some(datagram.address.to_string());
+            let lineage = self.hosts[host].process.as_ref().map(|process| process.node.lineage());
+            let address =
+                lineage.filter(|it| it.may_gossip_to(&datagram.address)).map(|_| datagram.address.to_string());
             self.send_peer(host, Outgoing { to: datagram.to, address, bulk: false, message });
         }
     }

@@ -144,6 +144,12 @@ impl Lineage {
         self.avoid(addresses.iter().filter(|address| !is_used(address)).cloned().collect());
     }
 
+    /// Returns false for a former address. Gossip finds such addresses in the descriptors of groups.
+    #[must_use]
+    pub fn may_gossip_to(&self, address: &str) -> bool {
+        (!self.is_former(address)).or_bug(Bug::GossipDialsOriginal, || true)
+    }
+
     pub(crate) fn is_former(&self, address: &str) -> bool {
         self.former
             .binary_search_by(|former| former.as_str().cmp(address))

@@ -56,7 +56,9 @@ impl Driver {
         let (Some(gossip), Some(transport)) = (&mut self.gossip, &self.transport) else { return };
         let mut any = false;
         for out in gossip.outgoing().into_iter().filter(|_| self.node.is_active()) {
-            transport.suggest_address(out.to, out.address.to_string());
+            if self.node.lineage().may_gossip_to(&out.address) {
+                transport.suggest_address(out.to, out.address.to_string());
+            }
             let message = PeerMessage::Gossip { datagram: out.bytes };
             transport.queue(out.to, Channel::Control, Frame::encode(&message));
             any = true;
