@@ -302,6 +302,8 @@ pub struct RecoveredReplica {
     pub entries: Vec<(Slot, Ballot, Entry)>,
     /// The last unapplied entry that [`Self::load_entries`] has left on disk; zero if there is none.
     pub omitted_through: Slot,
+    /// The size of the entries that were left on disk.
+    pub omitted_bytes: usize,
 }
 
 impl RecoveredReplica {
@@ -320,6 +322,7 @@ impl RecoveredReplica {
                 *budget = budget.saturating_sub(entry.weight());
                 if *budget == 0 && entry.kind.is_evictable() {
                     self.omitted_through = slot;
+                    self.omitted_bytes += entry.weight();
                     continue;
                 }
             }

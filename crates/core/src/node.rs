@@ -539,15 +539,13 @@ impl Node {
             self.replicas.insert(group, replica);
             return false;
         }
-        let has_backpressure = if replica.state.backlog.is_some() {
-            // A backlog may take as much of the disk as it leaves spare, unless the copy already lacks space.
-            let lacks_space = self.copy_space.shortage(group, now.instant, &self.config).is_some();
-            let spare = self.copy_space.spare.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
-            replica.state.backlog_exceeds(self.config.log_retain_bytes.max(if lacks_space { 0 } else { spare }))
-        } else {
-            self.congested && replica.state.stalled.is_some().or_bug(Bug::CongestionThrottlesAll, || true)
-        };
+        let congested = self.congested;
         let mut cx = self.context(now, effects);
+        let has_backpressure = if replica.state.backlog.is_some() {
+            replica.state.backlog_exceeds(replica.state.backlog_limit(&mut cx))
+        } else {
+            congested && replica.state.stalled.is_some().or_bug(Bug::CongestionThrottlesAll, || true)
+        };
         if has_backpressure {
             cx.disk_space = cx.disk_space.min(DiskSpace::Removals);
         }

@@ -197,6 +197,23 @@ fn interrupted_copy_is_not_charged_twice() {
 }
 
 #[test]
+fn backlog_leaves_the_space_of_its_copy() {
+    for (spare, is_accepted) in [(SIZE * 5 / 4, false), (SIZE * 4, true)] {
+        let mut cluster = filled(random);
+        cluster.crash('C');
+        cluster.host('C').config.log_retain_bytes = 1000;
+        cluster.start('C');
+        set_spare(&mut cluster, 'C', spare);
+        hold_chunks(&mut cluster);
+        damage(&mut cluster, "p/10");
+        cluster.run(2000);
+        pass_chunks(&mut cluster);
+        write(&mut cluster, 50..80, random);
+        assert_eq!(cluster.status('C').unwrap().decided == cluster.status('A').unwrap().decided, is_accepted);
+    }
+}
+
+#[test]
 fn slow_leader_finishes_its_copy() {
     let mut cluster = rebuilding();
     for _ in 0..16 {

@@ -102,6 +102,7 @@ impl Log {
                 .values()
                 .map(|log| RecoveredReplica {
                     omitted_through: Slot(0),
+                    omitted_bytes: 0,
                     replica: log.replica,
                     inviter: log.inviter,
                     hard_state: log.hard,

@@ -119,6 +119,7 @@ impl Node {
                     truncated: Slot(1),
                     entries: Vec::new(),
                     omitted_through: Slot(0),
+                    omitted_bytes: 0,
                 };
                 self.recover_replica(created, Some(report.clone()), machines, effects)?;
             } else {

@@ -217,7 +217,7 @@ impl Node {
             // Idle groups share their replies, so the latest reply would give them all the same successor.
             let is_responsive = self.now.instant.since(peer.replied_at) <= self.config.heartbeat * 4;
             let draw = is_responsive.then(|| Rng::new(group.0 ^ peer.name.node.0).next());
-            (rank(peer.name.node), peer.through, draw, peer.replied_at)
+            (peer.rebuilds_until <= self.now.instant, rank(peer.name.node), peer.through, draw, peer.replied_at)
         });
         best.map(|peer| peer.name.node)
     }

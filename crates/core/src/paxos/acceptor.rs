@@ -399,7 +399,9 @@ impl ReplicaState {
         self.pending_ack = Some(Acknowledgement { due: false, resend_from: None, ..ack });
         self.unreported.take_if(|_| has_news);
         // A quarantined replica serves no reads. It reports the quarantine with a number that no request has.
-        let is_quarantined = self.rebuild.is_some().or_bug(Bug::QuarantineUnreported, || false);
+        // The report lasts until the backlog is applied.
+        let catches_up = self.is_reading_back() && self.backlog.is_some_and(|backlog| backlog.held_at.is_some());
+        let is_quarantined = (self.rebuild.is_some() || catches_up).or_bug(Bug::QuarantineUnreported, || false);
         let freshness_request =
             if is_quarantined { cx.record.numbers_after() } else { self.freshness.next_request(cx) };
         let applied = self.durably_applied(cx);

@@ -36,7 +36,9 @@ impl Leading<'_> {
             .peers
             .values()
             .filter(|peer| configuration.is_voter(peer.name) && fits(peer))
-            .max_by_key(|peer| (peer.has_replied_recently(cx), peer.through, peer.name))
+            .max_by_key(|peer| {
+                (peer.has_replied_recently(cx), peer.rebuilds_until <= cx.now.instant, peer.through, peer.name)
+            })
             .map(|peer| (peer.name, peer.next));
         if let Some((name, next)) = best {
             self.send_accept(name, next, Vec::new(), cx);
@@ -50,9 +52,12 @@ impl Leading<'_> {
     pub(crate) fn on_transfer_request(&mut self, request: RequestId, to: NodeId, cx: &mut Context<'_>) {
         let votes = self.state.member_votes(to);
         let own = to == self.state.name.node;
+        let rebuilds = self.leader.peers.get(&to).is_some_and(|peer| cx.now.instant < peer.rebuilds_until);
 
         if own {
             cx.reply(request, Reply::Done);
+        } else if rebuilds.or_bug(Bug::QuarantinedTakesOver, || false) {
+            cx.reply(request, Reply::Refused(Refused::GivenUp("the target's replica is being rebuilt".to_owned())));
         } else if !votes || self.is_busy_with(Activity::EXCLUSIVE) {
             // A running split, merge or repartition does not block a leadership transfer, because a node that is
             // shutting down cannot wait for the operation to end. If the operation is already in the log, the next

@@ -31,6 +31,11 @@ impl Log {
         Self { truncated, ..Self::default() }
     }
 
+    /// Counts the unapplied entries up to `through` that the startup has left on disk. The log must still be empty.
+    pub(crate) fn count_omitted(&mut self, through: Slot, bytes: usize) {
+        self.stretches.extend((bytes > 0).then_some((through, bytes)));
+    }
+
     /// Returns the entry at `slot`, if it is in memory.
     #[must_use]
     pub fn get(&self, slot: Slot) -> Option<&(Ballot, Entry)> {

@@ -89,6 +89,7 @@ impl Replica {
         replica.state.promised = recovered.hard_state.promised;
         replica.state.hard_state = recovered.hard_state;
         replica.state.decided_on_disk = recovered.hard_state.decided;
+        replica.state.log.count_omitted(recovered.omitted_through, recovered.omitted_bytes);
         for (slot, ballot, entry) in recovered.entries {
             replica.state.log.set(slot, ballot, entry);
         }

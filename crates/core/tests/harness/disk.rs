@@ -93,6 +93,7 @@ impl Disk {
     pub(crate) fn recovered(&self) -> Recovered {
         let replica = |log: &ReplicaLog| RecoveredReplica {
             omitted_through: Slot(0),
+            omitted_bytes: 0,
             replica: log.replica,
             inviter: log.inviter,
             hard_state: log.hard,

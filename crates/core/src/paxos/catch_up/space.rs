@@ -163,6 +163,20 @@ impl ReplicaState {
         self.is_voter() || self.configuration.is_none() && self.name.incarnation == Incarnation(1)
     }
 
+    /// Returns the disk space that unapplied entries may take: as much as stays spare after all copies, including the
+    /// one that this replica needs, and at least as much as any log retains.
+    pub(crate) fn backlog_limit(&self, cx: &mut Context<'_>) -> usize {
+        let group = self.name.group;
+        let own = match self.fetch.as_ref().and_then(|fetch| fetch.reservation) {
+            _ if self.rebuild.is_none() => 0,
+            Some(reservation) if !reservation.is_trial => reservation.remaining(),
+            // The copy has not begun, or may need all the space.
+            _ => u64::MAX,
+        };
+        let left = cx.available_to(group).0.saturating_sub(own);
+        usize::try_from(left).unwrap_or(usize::MAX).max(cx.config.log_retain_bytes)
+    }
+
     /// Returns true if no snapshot may be requested now for lack of space, and reminds the leader of that.
     pub(crate) fn awaits_space(&mut self, cx: &mut Context<'_>) -> bool {
         if cx.now.instant < self.fetch_at {

@@ -352,6 +352,7 @@ fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Re
 fn collect(state: &State) -> Recovered {
     let replica = |replica: &Replica| RecoveredReplica {
         omitted_through: Slot(0),
+        omitted_bytes: 0,
         inviter: replica.inviter,
         replica: replica.name,
         hard_state: replica.hard,

@@ -75,6 +75,7 @@ impl Model {
     pub(super) fn recovered(&self) -> Recovered {
         let replica = |replica: &Replica| RecoveredReplica {
             omitted_through: Slot(0),
+            omitted_bytes: 0,
             replica: replica.name,
             inviter: replica.inviter,
             hard_state: replica.hard,
