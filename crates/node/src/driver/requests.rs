@@ -14,6 +14,7 @@ use scatter_core::store::{Store as _, StoreError};
 use scatter_core::types::{GroupId, RequestId};
 use scatter_wire::{Refusal, ReplyBody};
 
+const NO_GOOD_COPY: &str = "the only copy of the group is damaged: restore a backup, or use `scatter-node salvage`";
 const NO_TRANSFEREE: &str = "no other member can lead the group";
 
 impl Driver {
@@ -51,6 +52,11 @@ impl Driver {
             Event::Watch(job) => self.apply.push(Job::Watch(job)),
             Event::CutView(request) => self.push_job(Job::CutView(request)),
             Event::ChangeMembers { group, add, remove, version, is_repair, waiter } => {
+                let replica = self.serving.group(group).filter(|it| it.is_damaged && !add.is_empty());
+                // A learner would get no snapshot, and would make the replica halt at further damage.
+                if replica.is_some_and(|it| it.configuration.members.len() == 1) {
+                    return waiter.answer(admin_plans::conflict(NO_GOOD_COPY));
+                }
                 let request = self.register_request(PendingRequest::Admin(waiter, group));
                 let add = add.into_iter().map(|member| (member.node, member.address)).collect();
                 self.step(Input::ChangeMembers { request, group, add, remove, version, is_repair });

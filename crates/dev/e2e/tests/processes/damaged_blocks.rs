@@ -288,6 +288,13 @@ fn a_sole_voter_keeps_what_it_has() {
         assert!(get_with_retries(address, &key(number)) == Some(value(number)), "key {number}");
     }
     put_with_retries(address, &key(lost + 5), b"new");
+    let spare = ring.cluster.push_node(&NO_POLICIES);
+    ring.cluster.nodes[spare].start();
+    ring.cluster.nodes[spare].wait_ready();
+    let addition = json!({ "add": [ring.cluster.nodes[spare].id()] }).to_string();
+    wait::until_true("a new member is refused", || {
+        ring.operator.try_operation(&ring.groups[1], "members", &addition).text().contains("salvage")
+    });
 
     assert!(ring.cluster.nodes[0].terminate().success());
     let mut salvage = Command::new(programs::path("scatter-node"));
