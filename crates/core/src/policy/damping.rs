@@ -20,6 +20,8 @@ pub enum Condition {
     Lost(NodeId),
     /// The group that this node leads lacks a voter.
     Incomplete(NodeId),
+    /// The group that this node leads can drain or grow only by depending on one zone or host.
+    Weakening(NodeId),
     /// Several members are in the same zone or on the same host.
     DomainShared,
     /// The group has too many members.
@@ -47,7 +49,11 @@ pub enum Condition {
 impl Condition {
     /// Returns the member that the condition is about. Such a condition outlasts the group's operations.
     fn member(self) -> Option<NodeId> {
-        if let Self::Missing(node) | Self::Lost(node) | Self::Incomplete(node) = self { Some(node) } else { None }
+        if let Self::Missing(node) | Self::Lost(node) | Self::Incomplete(node) | Self::Weakening(node) = self {
+            Some(node)
+        } else {
+            None
+        }
     }
 }
 

@@ -116,7 +116,11 @@ fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Ve
     }
     let mut proposals = Vec::new();
     if settings.switches.resilience {
-        proposals.extend(resilience::repair(situation, &roster, rng));
+        let repair = resilience::repair(situation, &roster, rng);
+        if resilience::is_premature(situation, &roster, repair.as_ref(), memory, rng) {
+            return Vec::new();
+        }
+        proposals.extend(repair);
     }
     // If a repair can start, propose nothing else. Other proposals would assume the current members and leader, which
     // the repair is about to change. A repair that waits for a busy node will start soon.

@@ -45,6 +45,30 @@ pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut R
     })
 }
 
+/// Returns true while a `repair` that would make a healthy group depend on one zone or host must wait for the damping
+/// time. A better placed node may only seem to be leaving, because it reports a drain while it restarts.
+pub(super) fn is_premature(
+    situation: &Situation<'_>,
+    roster: &Roster<'_>,
+    repair: Option<&Proposal>,
+    memory: &mut Damping,
+    rng: &mut Rng,
+) -> bool {
+    let Situation { own, settings, now, .. } = *situation;
+    let holds = match repair {
+        Some(Proposal { action: Action::ChangeMembers { add, remove }, .. }) => {
+            let mut after = roster.staying(remove);
+            after.extend(add.iter().filter_map(|(node, _)| situation.hint(*node)));
+            let is_healthy = roster.voters.iter().all(|voter| voter.is_alive() && !voter.is_failing());
+            is_healthy && roster.tolerance(0, &[]) > Some(0) && weakens(settings, &roster.staying(&[]), &after)
+        }
+        // Waiting for a turn does not restart the timer.
+        Some(Proposal { reason: Reason::NoCandidate { obstacle: Obstacle::Busy(_), .. }, .. }) => return false,
+        Some(_) | None => false,
+    };
+    !memory.has_held(Condition::Weakening(own.node), holds, settings.damping, now, rng) && holds
+}
+
 /// Proposes an optional improvement to the group's membership.
 pub(super) fn improve(
     situation: &Situation<'_>,
@@ -131,7 +155,7 @@ fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option
     // therefore waits, as for a drain, until all well placed nodes are ready.
     if roster.tolerance(0, &[]) > Some(0) && weakens(situation.settings, &voters, &[&voters[..], &added[..]].concat()) {
         (added, obstacle) = pick_many(situation, roster, place(Need::Drain), wanted, rng);
-        added.retain(|_| obstacle == Obstacle::NoNode);
+        added.retain(|_| obstacle == Obstacle::NoNode && roster.is_managed);
     }
     if added.is_empty() {
         return Some(blocked(Reason::NoCandidate { wanted, obstacle }));
@@ -169,8 +193,7 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
     for voter in replaced {
         let mut others = roster.staying(&[&removed[..], &[voter.node()]].concat());
         others.extend(&added);
-        // A node with a failing disk drains itself and reports that it is degraded. Its replicas may not last.
-        let need = if voter.is_degraded() { Need::Repair } else { Need::Drain };
+        let need = if voter.is_failing() { roster.repair_need } else { Need::Drain };
         match pick_needed(situation, roster, &Placement { others, replaces: voter.hint, need }, rng) {
             Ok(to) => {
                 added.push(to);

@@ -48,6 +48,12 @@ impl Voter<'_> {
         self.is_alive() && self.hint.is_some_and(|hint| hint.draining)
     }
 
+    /// Returns true if the replica may not last. A node with a failing disk drains itself and reports that it is
+    /// degraded.
+    pub(super) fn is_failing(&self) -> bool {
+        self.is_draining() && self.is_degraded()
+    }
+
     /// Returns true if the voter can lead and is not degraded.
     pub(super) fn may_lead(&self) -> bool {
         self.can_lead() && !self.is_degraded().or_bug(Bug::DegradedMayLead, || false)
@@ -72,7 +78,7 @@ pub(super) struct Roster<'a> {
     pub(super) is_managed: bool,
     /// The number of voters that the group should have. It keeps as many as any live voter may want.
     pub(super) target: usize,
-    /// True if a voter is lost, or the group is below its target size.
+    /// True if a voter is lost or failing, or the group is below its target size.
     pub(super) lacks_voter: bool,
     /// The urgency of adding a missing voter.
     pub(super) repair_need: Need,
@@ -88,8 +94,8 @@ impl<'a> Roster<'a> {
         let live = || voters.iter().filter(|voter| voter.is_alive()).filter_map(|voter| voter.hint);
         let is_managed = live().all(|hint| hint.settings.is_some_and(|shared| shared.resilience));
         let target = live().map(|hint| kept_voters(hint, voters.len())).fold(settings.target_size, usize::max);
-        let lacks_voter =
-            voters.len() < target || voters.iter().any(|voter| matches!(voter.state, VoterState::Lost { .. }));
+        let lacks_voter = voters.len() < target
+            || voters.iter().any(|voter| matches!(voter.state, VoterState::Lost { .. }) || voter.is_failing());
         // A repair waits for a better placed node about as long as it waits for a dead voter. A sole copy never waits.
         let is_late =
             memory.has_held(Condition::Incomplete(own.node), lacks_voter, settings.replace_dead_after, now, rng);

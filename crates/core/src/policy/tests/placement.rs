@@ -38,7 +38,14 @@ fn a_drain_waits_for_the_node_in_its_zone_and_names_the_cause() {
     assert_eq!(with(|to| to.replicas = 10_000), Some(Obstacle::ReplicaLimit(node)));
     assert_eq!(with(|to| to.health = Health::Dead { since: Instant(0) }), Some(Obstacle::Unresponsive(node)));
     assert_eq!(with(|to| to.incoming = 1), None);
-    assert_eq!(with(|to| to.draining = true), None, "a whole zone can be drained");
+}
+
+#[test]
+fn a_whole_zone_is_drained_only_after_damping() {
+    let mut fixture = in_zones("abcac");
+    (fixture.node(3).draining, fixture.node(5).draining) = (true, true);
+    assert_eq!(fixture.decide_at(Instant(1), 1), []);
+    assert_eq!(fixture.change(1), Some((vec![4], vec![3], "draining")));
 }
 
 #[test]
@@ -64,6 +71,8 @@ fn a_repair_waits_only_briefly_and_only_for_a_busy_node() {
 fn a_failing_disk_does_not_wait_for_room_in_its_zone() {
     let mut fixture = in_zones("abcac");
     (fixture.node(3).draining, fixture.node(3).degraded, fixture.node(5).free_disk_bytes) = (true, true, 1);
+    assert_eq!(obstacle(&mut fixture, 1), None);
+    fixture.node(5).health = Health::Suspect;
     assert_eq!(fixture.change(1), Some((vec![4], vec![3], "draining")));
 }
 
