@@ -168,11 +168,11 @@ fn a_start_repairs_metadata_and_unused_pages_but_not_a_log_record() {
 #[test]
 fn a_failing_device_is_not_overwritten_and_not_called_full() {
     let Some(mut setup) = Setup::new(1, &[], |_| {}) else { return };
-    let operator = Operator { admin: setup.cluster.start_admin() };
     let (table, ..) = setup.locate("store");
     setup.node().start();
     let address = setup.node().http;
     put_with_retries(address, "d/x", b"ready");
+    let operator = Operator { admin: setup.cluster.start_admin() };
     let pages = setup.volume.pages(&table).expect("found");
     setup.volume.flip_bits(&table, &pages).expect("broken");
     // The entry cannot be applied, so the node rejects later writes.
