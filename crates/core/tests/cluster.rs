@@ -343,6 +343,11 @@ fn only_latest_snapshot_pins_log() {
     };
     let first = pull(&mut cluster, 0);
     assert_eq!(kept_from(&mut cluster), first);
+    let pause = cluster.host(leader).config.snapshot_timeout.as_millis() as u64 * 3 / 5;
+    cluster.run(pause);
+    pull(&mut cluster, 0);
+    assert_eq!(kept_from(&mut cluster), first, "a repeated request gets the same snapshot while that is recent");
+    cluster.run(pause);
     let second = pull(&mut cluster, 0);
     assert!(second > first);
     assert_eq!(kept_from(&mut cluster), second);

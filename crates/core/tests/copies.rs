@@ -56,7 +56,8 @@ fn damage(cluster: &mut Cluster, name: &str) {
         found.extend(stored.ends_with(&key(name).position().0).then(|| stored.to_vec()));
         Visit::Continue
     };
-    store.scan(b"T", b"U", &mut visit).unwrap();
+    // After earlier damage, the scan visits all keys and then fails.
+    let _ = store.scan(b"T", b"U", &mut visit);
     let lost = found.pop().unwrap();
     store.lose((lost.clone(), [lost, vec![0]].concat()));
     for input in cluster.process('C').applier.review_quarantines().inputs {
@@ -192,6 +193,8 @@ fn interrupted_copy_is_not_charged_twice() {
     set_spare(&mut cluster, 'C', SIZE * 3 / 4);
     assert_eq!(rebuild(&cluster), Some(RebuildStatus::Running));
     cluster.crash('A');
+    cluster.start('A');
+    release_chunks(&mut cluster);
     cluster.run(20_000);
     assert_eq!(rebuild(&cluster), None);
 }

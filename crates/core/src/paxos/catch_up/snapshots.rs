@@ -311,7 +311,9 @@ impl ReplicaState {
             return;
         }
         fetch.attempts += 1;
-        if fetch.attempts > if leader == Some(fetch.from) { MAX_LEADER_RETRIES } else { MAX_RETRIES } {
+        // Before the first chunk, only a rebuild loses anything by starting again: its state machine moves on.
+        let is_patient = leader == Some(fetch.from) && (fetch.snapshot != 0 || self.rebuild.is_some());
+        if fetch.attempts > if is_patient { MAX_LEADER_RETRIES } else { MAX_RETRIES } {
             self.fetch = None;
         } else {
             self.pull(cx);
