@@ -34,7 +34,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
     // Strip comment lines and needless whitespace to reduce the page size.
     let is_comment = |line: &str| line.starts_with("// ") || (line.starts_with("/*") && line.ends_with("*/"));
     let lines = document.lines().map(str::trim_start).filter(|line| !line.is_empty() && !is_comment(line));
-    lines.collect::<Vec<_>>().join("\n").replace("{\n", "{").replace(";\n", ";").replace(",\n", ",")
+    lines.collect::<Vec<_>>().join("\n").replace("{\n", "{").replace(";\n", ";").replace(",\n", ",").replace("(\n", "(")
 });
 
 /// The security headers of every response.

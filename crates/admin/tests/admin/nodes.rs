@@ -104,6 +104,7 @@ async fn removes_only_dead_or_empty_nodes() {
 async fn on_three_hosts(fields: &str) -> Admin {
     let admin = Admin::start().await;
     for (node, host, fields) in [(1, "a", ""), (2, "b", ""), (3, "c", ""), (4, "A", ""), (5, "c", fields)] {
+        admin.cluster.zones.lock().insert(NodeId(node), "default".to_owned());
         if node > 3 {
             let address = admin.cluster.run_node(NodeId(node), &format!("{}:0", admin.cluster.host)).await;
             admin.cluster.add_non_member(node, &address);

@@ -214,5 +214,5 @@ fn a_rejected_copy_is_not_charged_for_its_bytes() {
     cluster.run(45);
     cluster.rejects_all = false;
     cluster.run(10);
-    assert_eq!(cluster.copies, 1);
+    assert_eq!(cluster.copies, 3, "the leaderships have spread, and each of the three nodes starts one copy");
 }
