@@ -23,6 +23,7 @@ EXCEPTIONS = {
     ("CKV_K8S_9", "*/Pod.*-test*"): "the test pod serves no requests",
     ("CKV2_K8S_6", "*/Pod.*-test*"): "the test pod opens no port",
     ("CKV2_K8S_6", "*/Pod.*-drain*"): "scatterctl opens no port",
+    ("CKV2_K8S_6", "*/Pod.*-ok-to-stop*"): "scatterctl opens no port",
 }
 
 
