@@ -23,6 +23,9 @@ pub const SINCE: u16 = 9;
 /// The start of a node's report about a connected peer that fails both handshakes of a [`check`].
 pub const NEW_CONNECTIONS_FAIL: &str = "an old connection is open, but new ones fail";
 
+/// The longest time for which the padded handshake runs alone. It is well below a node's handshake timeout.
+const MAX_HEAD_START: Duration = Duration::from_secs(1);
+
 /// The padding exceeds a jumbo frame, and fits into TCP's initial window.
 static PADDING: [u8; 9216] = [0; 9216];
 
@@ -57,12 +60,15 @@ pub async fn check(address: &str, options: &ConnectionOptions, limit: Duration) 
         })
     };
     let mut large = pin!(attempt(padded(None), limit));
-    if let Ok(result) = timeout(limit / 4, &mut large).await {
+    if let Ok(result) = timeout(MAX_HEAD_START.min(limit / 4), &mut large).await {
         return result.map_err(PathError::Failed);
     }
     // The small handshake starts later and must end sooner, so a node that is merely slow fails both or neither.
     match tokio::join!(large, attempt(Bytes::new(), limit / 2)) {
-        (Err(ConnectError::Timeout { .. }), Ok(_)) => Err(PathError::DropsLargePackets),
+        // With a long `limit`, the node gives up first and closes the connection.
+        (Err(ConnectError::Timeout { .. } | ConnectError::Handshake { error: HandshakeError::Io(_), .. }), Ok(_)) => {
+            Err(PathError::DropsLargePackets)
+        }
         (result, _) => result.map_err(PathError::Failed),
     }
 }
@@ -100,4 +106,35 @@ pub(crate) async fn tunnel(
         Ok(stream.into_socket())
     };
     options.dialler.connect(relay, limit, ask).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn loss_is_found_if_the_node_gives_up_before_the_check() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let (address, options) = (listener.local_addr().expect("bound").to_string(), ConnectionOptions::default());
+        let identity = Identity {
+            cluster_name: options.cluster_name.clone(),
+            cluster: None,
+            node: NodeId(1),
+            boot: 1,
+            nonce: 1,
+            earlier: Vec::new(),
+            peer_address: String::new(),
+            http_address: String::new(),
+            zone: String::new(),
+        };
+        let node = async {
+            let large = listener.accept().await.expect("a connection");
+            let (mut small, _) = listener.accept().await.expect("a connection");
+            handshake::accept(&mut small).await.expect("a hello");
+            handshake::welcome(&mut small, identity).await.expect("written");
+            drop(large);
+        };
+        let (result, ()) = tokio::join!(check(&address, &options, Duration::from_secs(60)), node);
+        assert!(matches!(result, Err(PathError::DropsLargePackets)), "{result:?}");
+    }
 }
