@@ -128,6 +128,11 @@ impl NodeHint {
         }
     }
 
+    /// Returns true if the node rejects writes for lack of space, rather than for a backlog.
+    pub(super) fn is_full(&self) -> bool {
+        self.free_disk_bytes == 0 && self.usage.is_some_and(|usage| usage.disk_space_permille >= FILLING_PERMILLE)
+    }
+
     pub(super) fn location(&self) -> Location<'_> {
         Location { zone: &self.zone, host: self.host }
     }

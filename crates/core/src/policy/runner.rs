@@ -437,7 +437,9 @@ impl Runner {
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
         let roster = Roster::new(&situation, &mut Damping::default(), &mut self.rng);
         let hints = || roster.voters.iter().map(|voter| voter.hint);
-        if !roster.learners.is_empty() || !hints().all(|hint| hint.is_some_and(NodeHint::usable)) {
+        // A move for load would delay the relief of a full voter.
+        let is_healthy = |hint: &NodeHint| hint.usable() && !hint.is_full();
+        if !roster.learners.is_empty() || !hints().all(|hint| hint.is_some_and(is_healthy)) {
             return Err(Blocked::NoEligibleNode);
         }
         if hints().flatten().any(|hint| hint.usage.is_none()) {
