@@ -111,7 +111,8 @@ impl<'a> Planner<'a> {
         self.reserve(group.group, to).map(|()| to)
     }
 
-    /// Checks voters that an operator has chosen. Fails only if a copy cannot fit.
+    /// Checks voters that an operator has chosen. Fails only if a disk is full: compressed data may fit where
+    /// the group's size does not, and the receiver decides that.
     pub(super) fn review(&mut self, group: &Descriptor, voters: &[NodeId]) -> Result<(), Problem> {
         let id = group.group;
         for node in voters.iter().filter(|node| group.configuration.member(**node).is_none()) {
@@ -135,7 +136,7 @@ impl<'a> Planner<'a> {
     fn reserve(&mut self, group: GroupId, to: NodeId) -> Result<(), Obstacle> {
         let bytes = self.view.bytes(group);
         let Some(node) = self.nodes.get_mut(&to) else { return Ok(()) };
-        Limits::NONE.obstacle(&node.candidate(to), bytes).map_or(Ok(()), Err)?;
+        Limits::NONE.obstacle(&node.candidate(to), 0).map_or(Ok(()), Err)?;
         let busy = node.capacity.is_busy.then_some(Obstacle::Busy(to));
         let obstacle = self.limits.obstacle(&node.candidate(to), bytes).or(busy);
         node.capacity.free_bytes = node.capacity.free_bytes.map(|free| free.saturating_sub(bytes));

@@ -140,10 +140,10 @@ async fn drains_and_removals_keep_the_spread_or_name_the_cause() {
 }
 
 #[tokio::test]
-async fn an_explicit_choice_works_with_a_warning_if_the_copy_fits() {
+async fn an_explicit_choice_works_with_a_warning() {
     let (admin, path) = (on_three_hosts(NO_ROOM).await, format!("/v1/groups/{GROUP}/members"));
-    let (status, problem) = admin.post(&path, r#"{"add":["5"],"remove":["3"]}"#).await;
-    assert!(status == StatusCode::CONFLICT && problem.to_string().contains("no room"), "{problem}");
+    let (_, plan) = admin.post(&format!("{path}?dry_run=true"), r#"{"add":["5"],"remove":["3"]}"#).await;
+    assert_warns(&plan, "5 has no room");
     for (query, leaves, warning) in [("?dry_run=true", "1", ""), ("?dry_run=true", "3", "host a"), ("", "3", "host a")]
     {
         let body = json!({ "add": ["4"], "remove": [leaves] }).to_string();

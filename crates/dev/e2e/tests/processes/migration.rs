@@ -266,8 +266,8 @@ fn migration_to_full_disk_fails_safely() {
     let change = format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#);
     let reply = operator.try_operation(&group, "members", &change);
     assert!(matches!(reply.status, 409 | 503 | 504), "the migration must fail: {} {}", reply.status, reply.text());
-    // The node abandons the snapshot to leave space for other groups. The snapshot transfer is retried later.
-    cluster.nodes[index].wait_for_log("abandoned an incoming snapshot");
+    // The node declines the snapshot to leave space for other groups.
+    assert!(reply.text().contains("no disk space for a copy"), "{}", reply.text());
     assert!(cluster.nodes[index].process().exit_status().is_none(), "the node is running");
     let again = operator.try_operation(&group, "members", &change);
     assert!(matches!(again.status, 409 | 503 | 504), "the migration must fail: {} {}", again.status, again.text());
