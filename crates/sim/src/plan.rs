@@ -22,6 +22,7 @@ pub use transactions::TxnPlan;
 use crate::churn::Lifetimes;
 use crate::history::Time;
 use crate::member_reads::Reads;
+use crate::nemesis::steps::Step;
 use crate::network::Quality;
 use crate::policies::PolicyPlan;
 use crate::random::Random;
@@ -322,6 +323,8 @@ pub struct Plan {
     pub has_damage: bool,
     /// True if writes pass admission control during the fault phase.
     pub has_admission: bool,
+    /// The step that every step fault waits for, instead of a random one.
+    pub fault_step: Option<Step>,
     /// The releases that the hosts run.
     pub releases: Releases,
     /// The scripted scenario to run after the fault phase.
@@ -443,6 +446,7 @@ impl Plan {
             policies: None,
             has_damage: false,
             has_admission: false,
+            fault_step: None,
             reads,
             releases: Releases::shipped(),
             scenario: None,

@@ -5,7 +5,7 @@ use scatter_core::entry::EntryKind;
 use scatter_sim::nemesis::steps::{FailureMode, Step};
 use scatter_sim::plan::{Fault, PLAN_SEEDS, Plan, Profile};
 use scatter_sim::releases::Releases;
-use scatter_sim::run::{catch_panics, run};
+use scatter_sim::run::{catch_panics, run, run_plan};
 use scatter_sim::scenarios::Scenario;
 use scatter_sim::txn::{CoordinationCounts, CutCounts};
 use std::collections::BTreeSet;
@@ -123,8 +123,10 @@ fn crashes_cover_every_operation_step() {
     let mut untested: Vec<Step> = Step::all().collect();
     // The disaster profile reaches every step of a group operation, including recovery.
     for seed in 1..=3_000 {
-        let report = run(seed, Some(Profile::Disaster), false);
-        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile disaster --trace");
+        // Random draws need hundreds of seeds for the rarest steps.
+        let fault_step = untested.last().copied().filter(|_| seed > 40);
+        let report = run_plan(Plan { fault_step, ..Plan::draw(seed, Some(Profile::Disaster)) }, false);
+        assert_eq!(report.failure, None, "seed {seed} of the disaster profile, with faults at {fault_step:?}");
         let crashed = |step: &Step| {
             report.step_faults.iter().any(|fault| fault.step == *step && fault.mode == FailureMode::Crash)
         };

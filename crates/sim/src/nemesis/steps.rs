@@ -141,6 +141,7 @@ impl World {
             11 => Step::Imported,
             _ => Step::Tombstoned,
         };
+        let step = self.plan.fault_step.unwrap_or(step);
         let other = random.permille(300);
         let victims = match random.below(3) {
             0 => Victims::Itself,
