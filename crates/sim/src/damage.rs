@@ -90,6 +90,7 @@ impl World {
             let target = &mut self.hosts[host];
             if let (Input::Quarantined { replica, is_quarantined }, Some(process)) = (input, &mut target.process) {
                 process.publish();
+                process.forget_withdrawn_views();
                 if *is_quarantined {
                     process.services.on_deposed(&mut process.applier, replica.group, target.clock.instant(self.now));
                     self.flush_txn_service(host)?;

@@ -9,9 +9,10 @@ use crate::world::World;
 use scatter_core::applier::{AppliedEntry, ApplyOutput};
 use scatter_core::command::CommandOutcome;
 use scatter_core::cut::{CutAction, CutCursor, CutId, CutOutcome, MAX_CUTS};
+use scatter_core::ring::Position;
 use scatter_core::scan::PageLimits;
 use scatter_core::store::StoreError;
-use scatter_core::types::{FeatureLevel, GroupId, NodeId};
+use scatter_core::types::{FeatureLevel, GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -45,6 +46,14 @@ impl Process {
             Ok(other) => Err(InvariantViolation { number: 86, text: format!("{cursor:?} is read as {other:?}") }),
             Err(missing) => Ok(Response::Missing(missing)),
         }
+    }
+
+    /// Exempts the views that a quarantine has just withdrawn from I88. They stay withdrawn after the rebuild.
+    pub(crate) fn forget_withdrawn_views(&mut self) {
+        self.txn.pinned.0.retain(|&(id, group), _| {
+            let cursor = CutCursor { id, group, slot: Slot(1), nodes: Vec::new(), from: Position::first(), to: None };
+            self.applier.cut_view(&cursor).is_ok()
+        });
     }
 
     /// I89: a node drops its views when its disk's space level falls.
