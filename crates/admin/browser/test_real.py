@@ -140,7 +140,8 @@ def test_drain_requires_confirmation(page, real):
     page.find("#yes").click()
     page.expect("#plan", "is draining")
     page.find("#no").click()
-    page.expect("#panel-top", "drained")
+    # The drain of a zone's only node first waits for the damping time.
+    eventually(lambda: "drained" in page.text("#panel-top"), "the node is drained", 120)
     page.expect("#line", "started draining")
     page.screenshot("drained")
     plan(page, "undrain")
