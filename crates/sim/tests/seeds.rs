@@ -2,6 +2,7 @@
 
 use scatter_core::Config;
 use scatter_core::entry::EntryKind;
+use scatter_core::types::FeatureLevel;
 use scatter_sim::nemesis::steps::{FailureMode, Step};
 use scatter_sim::plan::{Fault, PLAN_SEEDS, Plan, Profile};
 use scatter_sim::releases::Releases;
@@ -36,7 +37,8 @@ fn fresh_seeds_pass() {
     let first = u64::from(since.subsec_nanos()) << 20 ^ since.as_secs();
     println!("fresh seeds from {first}");
     for seed in first..first + 60 {
-        must_pass(seed, None);
+        let report = run_plan(Plan::plain(seed, None), false);
+        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --plain --trace");
     }
 }
 
@@ -183,7 +185,7 @@ fn cuts_succeed_under_faults_and_meet_committed_intents() {
 #[test]
 fn watches_and_sessions_are_exercised() {
     let wanted = ["joins of shared feeds", "locks", "progress events", "resets", "resumptions", "watched cleanups"];
-    must_exercise(Profile::Coordination, &wanted, 60);
+    must_exercise(Profile::Coordination, &wanted, 13..=60);
 }
 
 #[test]
@@ -202,7 +204,12 @@ fn range_reads_and_attributes_are_exercised() {
         "retained bindings",
         "watched changes with metadata",
     ];
-    must_exercise(Profile::Ranges, &wanted, 60);
+    // Few plans stay just below the level of the extended commands.
+    let stays_below = |seed: &u64| {
+        let releases = Plan::draw(*seed, Some(Profile::Ranges)).releases;
+        releases.oldest == FeatureLevel::SESSIONS && releases.keeps_one_old
+    };
+    must_exercise(Profile::Ranges, &wanted, (61..10_000).filter(stays_below).take(5).chain(13..=60));
 }
 
 #[test]
@@ -216,14 +223,14 @@ fn restore_points_are_exercised() {
         "restore points with intents",
         "restore points with later changes",
     ];
-    must_exercise(Profile::Backups, &wanted, 200);
+    must_exercise(Profile::Backups, &wanted, 13..=200);
 }
 
 /// Runs seeds until each of the `wanted` cases has occurred ten times.
-fn must_exercise(profile: Profile, wanted: &[&str], last_seed: u64) {
+fn must_exercise(profile: Profile, wanted: &[&str], seeds: impl Iterator<Item = u64>) {
     catch_panics();
     let mut counts = CoordinationCounts::default();
-    for seed in 13..=last_seed {
+    for seed in seeds {
         let report = run(seed, Some(profile), false);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile {} --trace", profile.name());
         counts += &report.coordination;
