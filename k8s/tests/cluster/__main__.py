@@ -10,7 +10,7 @@ from cluster.release import Release
 from cluster.scenarios import TRACKS, Scenario
 
 # Tracks mostly wait, so two cores are enough for this many.
-PARALLEL_TRACKS = 4
+PARALLEL_TRACKS = 2
 
 
 def run_track(track: dict[str, Scenario], options: argparse.Namespace) -> str | None:
