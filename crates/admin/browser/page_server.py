@@ -40,7 +40,8 @@ def page(nonce: str) -> str:
     text = re.sub(r"@([a-z]+\.(?:css|js))@\n", lambda part: (SOURCES / part[1]).read_text(), text)
     lines = (line.lstrip() for line in text.rstrip("\n").split("\n"))
     text = "\n".join(line for line in lines if not re.fullmatch(r"|// .*|/\*.*\*/", line))
-    return text.replace("{\n", "{").replace(";\n", ";").replace(",\n", ",").replace("(\n", "(").replace("@NONCE@", nonce)
+    text = text.replace("{\n", "{").replace(";\n", ";").replace(",\n", ",").replace("(\n", "(")
+    return text.replace("@NONCE@", nonce)
 
 
 OPERATIONS = ["split", "merge", "repartition", "members", "transfer-leader", "drain", "undrain", "remove", "recover"]
