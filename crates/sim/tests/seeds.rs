@@ -37,8 +37,7 @@ fn fresh_seeds_pass() {
     let first = u64::from(since.subsec_nanos()) << 20 ^ since.as_secs();
     println!("fresh seeds from {first}");
     for seed in first..first + 60 {
-        let report = run_plan(Plan::plain(seed, None), false);
-        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --plain --trace");
+        must_pass(seed, None);
     }
 }
 
