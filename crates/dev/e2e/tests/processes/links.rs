@@ -2,6 +2,7 @@
 
 use scatter_client::{Client, ClientConfig, Key, WriteOptions};
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries};
+use scatter_e2e::operator::Operator;
 use scatter_e2e::{http, programs, wait};
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -137,6 +138,20 @@ fn leader_whose_links_lose_large_packets_is_replaced() {
     wait::until_true("the node is degraded", || cluster.nodes[leader].status()["degraded"]["resource"] == "network");
     wait::until_true("another node leads", || cluster.leader() != leader);
     put_with_retries(gateway, "key", &[7; 100_000]);
+}
+
+#[test]
+fn doctor_names_a_node_that_loses_only_the_large_packets_of_clients() {
+    let mut cluster = Cluster::prepare(3, &NO_POLICIES);
+    let (gateway, operator) = (cluster.prepare_gateway().http, Operator { admin: cluster.prepare_admin().http });
+    let proxies = Proxies::start(&mut cluster);
+    let leader = cluster.leader();
+    cluster.gateway.iter().chain(&cluster.admin).for_each(|client| proxies.lose(client.pid(), leader, LARGE));
+    put_with_retries(gateway, "key", &[7; 100_000]);
+    let link = format!("from the admin server to node {} is broken: small packets", cluster.nodes[leader].id());
+    wait::until_true("doctor names the link", || {
+        String::from_utf8_lossy(&operator.scatterctl(&["doctor"]).stdout).contains(&link)
+    });
 }
 
 /// Lanes age by revision, so a version floor stands in for eleven minutes.
