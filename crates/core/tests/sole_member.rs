@@ -9,6 +9,7 @@ use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{
     Configuration, Expiry, GroupState, Limits, Lookup, Member, Role, StateMachine, needs_lost_record,
 };
+use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::store::map::MapStore;
 use scatter_core::store::{Store, StoreError};
@@ -60,7 +61,7 @@ fn value(applier: &Applier<MapStore>, name: &str) -> Result<Bytes, StoreError> {
     applier.read_with_attributes(GROUP, &key(name)).map(|(found, _)| found.unwrap().value)
 }
 
-fn damaged(roles: &[Role]) -> (MapStore, Applier<MapStore>) {
+fn intact(roles: &[Role]) -> (MapStore, Applier<MapStore>) {
     let (store, incarnation) = (MapStore::new(), Incarnation(1));
     let member =
         |(node, role): (u64, &Role)| Member { node: NodeId(node), incarnation, role: *role, address: String::new() };
@@ -71,6 +72,19 @@ fn damaged(roles: &[Role]) -> (MapStore, Applier<MapStore>) {
     applier.execute(&ApplierTask::Create { replica, state }, Instant(1)).unwrap();
     apply(&mut applier, &["a", "b", "lost", "z"].map(|name| put(name, "old")), false);
     store.flush().unwrap();
+    (store, applier)
+}
+
+/// Returns the entry that adds node 2.
+fn addition(applier: &Applier<MapStore>, role: Role) -> Entry {
+    let mut next = applier.state(GROUP).unwrap().configuration.clone();
+    next.version = next.version.next();
+    next.members.push(Member { node: NodeId(2), incarnation: Incarnation(2), role, address: String::new() });
+    Entry { kind: EntryKind::Configuration, clock: EntryClock::default(), body: next.to_bytes() }
+}
+
+fn damaged(roles: &[Role]) -> (MapStore, Applier<MapStore>) {
+    let (store, applier) = intact(roles);
     let at = Lookup::of_key(applier.tablets(GROUP).unwrap(), &key("lost"), false).unwrap().key;
     store.lose((at.clone(), [at, vec![0]].concat()));
     (store.clone(), open(&store))
@@ -145,4 +159,29 @@ fn an_expiry_is_skipped_unless_it_is_replayed() {
         applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
         assert_eq!(applier.is_quarantined(GROUP), !has_listed);
     }
+}
+
+#[test]
+fn a_new_member_gets_no_state_that_a_replay_could_change() {
+    let (store, mut applier) = intact(&[Role::Voter]);
+    let sends = |applier: &mut Applier<MapStore>| {
+        let to = ReplicaName { group: GROUP, node: NodeId(2), incarnation: Incarnation(2) };
+        let task = ApplierTask::ReadSnapshot { group: GROUP, to, snapshot: 0, cursor: None, bytes: 1 << 20 };
+        let inputs = applier.execute(&task, Instant(1)).unwrap().inputs;
+        matches!(&inputs[..], [Input::SnapshotRead { piece, .. }] if piece.snapshot != 0)
+    };
+    assert!(!sends(&mut applier), "the learner would apply the next put too");
+    apply(&mut applier, &[put("lost", "new")], true);
+    let entries = vec![(applier.state(GROUP).unwrap().applied.next(), addition(&applier, Role::Learner))];
+    applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
+    assert!(sends(&mut applier));
+    store.crash(0);
+    assert_eq!(value(&open(&store), "lost"), Ok("new".into()));
+}
+
+#[test]
+fn only_another_voter_in_the_log_prevents_a_salvage() {
+    let (_, applier) = damaged(&[Role::Voter]);
+    let salvage = |role| applier.machine(GROUP).unwrap().salvage(&[addition(&applier, role)], &mut |_, _| {}).is_ok();
+    assert_eq!([Role::Learner, Role::Voter].map(salvage), [true, false]);
 }

@@ -1,16 +1,19 @@
 //! `scatter-node salvage`: exports the intact keys of a stopped node whose damaged groups have no other voter.
 
 use crate::Failure;
-use scatter_core::entry::Entry;
+use scatter_core::codec::Decode as _;
+use scatter_core::durable::RecoveredReplica;
+use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::group::StateMachine;
+use scatter_core::ops::Split;
 use scatter_core::ring::Key;
 use scatter_core::store::Store as _;
 use scatter_core::txn::KeyRow;
-use scatter_core::types::{GroupId, Slot};
+use scatter_core::types::{GroupId, Incarnation, Slot};
 use scatter_node::storage::log::{LogReader, LogSettings, SegmentLog};
 use scatter_node::storage::rocks::{self, RocksSettings, RocksStore};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
@@ -51,7 +54,7 @@ fn salvage(directory: &Path) -> Result<(String, ExitCode), Failure> {
     let (log, recovered) = SegmentLog::recover(&log, LogSettings::default())?;
     let store = RocksStore::open(&store, &RocksSettings::default())?;
     let (mut output, mut written) = (BufWriter::new(std::io::stdout().lock()), Ok(()));
-    let (mut keys, mut left_out, mut report) = (0_u64, 0, Vec::new());
+    let (mut keys, mut left_out, mut failed, mut split_off) = (0_u64, 0, Vec::new(), BTreeSet::new());
     let mut groups = BTreeMap::from_iter(StateMachine::list(&store)?.into_iter().map(|name| (name.group, None)));
     groups.extend(recovered.replicas.iter().map(|replica| (replica.replica.group, Some(replica))));
     for (group, replica) in groups {
@@ -60,7 +63,8 @@ fn salvage(directory: &Path) -> Result<(String, ExitCode), Failure> {
             let machine = StateMachine::open(store.clone(), group)?;
             let machine = machine.filter(|it| it.name() == replica.replica && it.state().applied >= replica.truncated);
             let machine = machine.ok_or("the data store lacks the replica")?;
-            let unapplied = entries_after(&log.reader(), group, machine.state().applied)?;
+            let mut unapplied = entries_after(&log.reader(), group, machine.state().applied)?;
+            split_off.extend(follow_splits(&log.reader(), &recovered.replicas, &mut unapplied)?);
             Ok(machine.salvage(&unapplied, &mut |key, row| {
                 keys += 1;
                 if written.is_ok() {
@@ -70,13 +74,43 @@ fn salvage(directory: &Path) -> Result<(String, ExitCode), Failure> {
         };
         match export() {
             Ok(count) => left_out += count,
-            Err(error) => report.push(format!("scatter-node: cannot export group {group}: {error}")),
+            Err(error) => failed.push((group, error)),
         }
     }
+    // The store still has the keys of such a group in its parent.
+    failed.retain(|(group, _)| !split_off.contains(group));
+    let mut report = Vec::from_iter(
+        failed.iter().map(|(group, error)| format!("scatter-node: cannot export group {group}: {error}")),
+    );
     written.and_then(|()| output.flush())?;
     let (code, blocks) = (ExitCode::from(u8::from(!report.is_empty())), store.lost_spans().len());
     report.push(format!("exported keys: {keys}; damaged blocks: {blocks}; keys with unfinished writes: {left_out}"));
     Ok((report.join("\n"), code))
+}
+
+/// Appends the logs of all groups that `entries` split off, directly or not. Returns these groups.
+fn follow_splits(
+    log: &LogReader,
+    replicas: &[RecoveredReplica],
+    entries: &mut Vec<Entry>,
+) -> Result<BTreeSet<GroupId>, Failure> {
+    let (mut children, mut next) = (BTreeSet::new(), 0);
+    while let Some(entry) = entries.get(next) {
+        next += 1;
+        if entry.kind != EntryKind::Split {
+            continue;
+        }
+        let child = Split::from_all(entry.body.clone()).ok().ok_or("a split cannot be decoded")?.child;
+        let found = replicas.iter().find(|it| it.replica.group == child);
+        // The split stands for the child's first slot.
+        if !found.is_some_and(|it| it.replica.incarnation == Incarnation(1) && it.truncated <= Slot(1)) {
+            return Err(format!("the log lacks entries of group {child}, which was split off").into());
+        }
+        if children.insert(child) {
+            entries.extend(entries_after(log, child, Slot(1))?);
+        }
+    }
+    Ok(children)
 }
 
 fn entries_after(log: &LogReader, group: GroupId, mut last: Slot) -> Result<Vec<Entry>, Failure> {

@@ -29,6 +29,8 @@ pub(super) struct Quarantines {
     pub(super) failed: Option<GroupId>,
     /// True if a [sole member](super::sole_member) has skipped an entry since the last flush.
     pub(super) has_unflushed_skip: bool,
+    /// True if a group that may have grown could still replay entries as a sole member.
+    pub(super) has_unflushed_growth: bool,
     /// The configuration in which each group has last listed expired keys. Only a leader without a backlog of other
     /// ballots lists them, so a sole member has itself proposed all later entries of that configuration.
     pub(super) expiring: BTreeMap<GroupId, ConfigurationVersion>,

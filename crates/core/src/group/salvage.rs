@@ -2,7 +2,8 @@
 
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::value::ValueHeader;
-use super::{StateMachine, read_set};
+use super::{Configuration, StateMachine, read_set};
+use crate::codec::Decode;
 use crate::entry::{Entry, EntryKind};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{Key, Position};
@@ -12,12 +13,16 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 impl<S: Store> StateMachine<S> {
-    /// Visits the keys outside the lost spans. `unapplied` are all entries in the log after the applied slot. The keys
-    /// that they name are left out, and so are locked keys. Returns the number of stored keys that were left out for
-    /// these two reasons. Fails if any key could be outdated.
+    /// Visits the keys outside the lost spans. `unapplied` are all entries in the log after the applied slot, and all
+    /// entries of the groups that they split off. The keys that they name are left out, and so are locked keys. Returns
+    /// the number of stored keys that were left out for these two reasons. Fails if any key could be outdated.
     pub fn salvage(&self, unapplied: &[Entry], visit: &mut dyn FnMut(&Key, KeyRow)) -> Result<u64, StoreError> {
         let (state, tablets) = (self.state(), self.tablets());
-        let restructures = |entry: &Entry| entry.kind.moves_positions() || entry.kind == EntryKind::Configuration;
+        let stays_alone = |next: Configuration| next.voters().all(|voter| voter.node == self.name().node);
+        let restructures = |Entry { kind, body, .. }: &Entry| {
+            kind.moves_positions() && *kind != EntryKind::Split
+                || *kind == EntryKind::Configuration && !Configuration::from_all(body.clone()).is_ok_and(stays_alone)
+        };
         let obstacles = [
             (!self.is_sole_voter(), "the group has other voters"),
             (state.sealed().is_some() || unapplied.iter().any(restructures), "a change of the group is unfinished"),

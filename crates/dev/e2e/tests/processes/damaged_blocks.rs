@@ -78,8 +78,12 @@ impl Ring {
 
     /// Stops a node, and flips one bit in a value of `group`. Returns the value's number.
     fn flip_bit(&mut self, node: usize, group: usize) -> usize {
-        let node = &mut self.cluster.nodes[node];
-        assert!(node.terminate().success());
+        assert!(self.cluster.nodes[node].terminate().success());
+        self.flip_bit_of_stopped(node, group)
+    }
+
+    fn flip_bit_of_stopped(&self, node: usize, group: usize) -> usize {
+        let node = &self.cluster.nodes[node];
         let read = |path: PathBuf| (std::fs::read(&path).expect("a table"), path);
         let mut tables: Vec<_> = files(node, "store", "sst").into_iter().map(read).collect();
         let find = |table: &[u8], number| {
@@ -315,4 +319,30 @@ fn a_sole_voter_keeps_what_it_has() {
     assert_eq!(get_with_retries(address, &key(lost)), None);
     put_with_retries(address, &key(lost), b"new");
     assert_eq!(ring.damaged_groups(0), [""; 0]);
+}
+
+#[test]
+fn a_sole_voter_that_halts_before_a_split_is_salvaged() {
+    let mut ring = Ring::start(1);
+    ring.restart(0);
+    let (address, written, late) = (ring.cluster.nodes[0].http, 35..50, 55);
+    put_with_retries(address, &key(written.start), b"ready");
+    let puts = Vec::from_iter(written.clone().map(|at| json!({ "op": "put", "key": key(at), "value": "new" })));
+    assert_eq!(crate::transactions::post(address, &json!({ "then": puts }), &[]).status, 200);
+    drop(ring.operator.run_operation(&ring.groups[1], "split", &json!({ "key": key(52) }).to_string()));
+    put_with_retries(address, &key(late), b"new");
+    ring.cluster.nodes[0].kill();
+    assert!(written.contains(&ring.flip_bit_of_stopped(0, 1)));
+    ring.cluster.nodes[0].start();
+    ring.cluster.nodes[0].wait_for_log("it is quarantined");
+    assert!(ring.cluster.nodes[0].terminate().success());
+
+    let mut salvage = Command::new(programs::path("scatter-node"));
+    let salvaged = salvage.arg("salvage").arg(&ring.cluster.nodes[0].data).output().expect("it runs");
+    assert!(salvaged.status.success(), "{}", String::from_utf8_lossy(&salvaged.stderr));
+    let lines = serde_json::Deserializer::from_slice(&salvaged.stdout).into_iter::<Value>();
+    let mut keys = Vec::from_iter(lines.map(|line| text(&line.expect("JSON")["key"])));
+    keys.sort();
+    let current = (0..3 * KEYS_PER_GROUP).filter(|at| !written.contains(at) && *at != late);
+    assert_eq!(keys, Vec::from_iter(current.map(key)));
 }
