@@ -15,7 +15,7 @@ use super::facts::{GroupLoad, Measure, Neighbour, Side};
 use super::nodes::BUSY_PERMILLE;
 use super::placement::{may_align, weakens};
 use super::roster::{Roster, Voter};
-use super::spread::{migrate, spread_leaders};
+use super::spread::{blocked_relief, migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
 use crate::ring::{HASH_BYTES, KeyRange, Position};
 use crate::rng::Rng;
@@ -51,7 +51,8 @@ pub(super) fn propose(
         proposals.extend(spread_leaders(situation, roster, memory, may_draw, rng));
     }
     if switches.migrate {
-        proposals.extend(migrate(situation, roster, memory, may_draw, rng));
+        proposals
+            .extend(migrate(situation, roster, memory, may_draw, rng).or_else(|| blocked_relief(situation, roster)));
     }
     if switches.repartition {
         proposals.extend(repartition(situation, roster, memory, rng));

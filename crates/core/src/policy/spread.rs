@@ -15,7 +15,7 @@ use super::damping::{Condition, Damping};
 use super::facts::GroupLoad;
 use super::latency;
 use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
-use super::placement::{Placement, pick};
+use super::placement::{Obstacle, Placement, pick};
 use super::proximity::would_undo;
 use super::resilience::CATCH_UP_BYTES_PER_SECOND;
 use super::roster::{Roster, Voter};
@@ -103,14 +103,18 @@ pub(super) fn has_headroom(situation: &Situation<'_>, to: &NodeHint) -> bool {
     u64::from(to.load_permille) + share <= u64::from(WARM_PERMILLE) && !data.is_filling(emptiest, settings)
 }
 
+/// Returns false if the group is so small that its move would not even out the data.
+fn is_worth_moving(situation: &Situation<'_>, from: &NodeHint) -> bool {
+    situation.group.load.bytes.saturating_mul(4 * u64::from(from.replicas)) >= from.bytes.max(1)
+}
+
 /// Returns the reason to move the group's replica between two nodes, if any rule applies.
 fn reason_to_move(situation: &Situation<'_>, others: &[&NodeHint], from: &NodeHint, to: &NodeHint) -> Option<Reason> {
     let settings = situation.settings;
     let bytes = i64::try_from(situation.group.load.bytes).unwrap_or(i64::MAX);
     let (source, target) = (Data::of(from, 0), Data::of(to, 0));
     let (source_after, target_after) = (Data::of(from, -bytes), Data::of(to, bytes));
-    // Moving a nearly empty group would not even out the data.
-    let matters = situation.group.load.bytes.saturating_mul(4 * u64::from(from.replicas)) >= from.bytes.max(1);
+    let matters = is_worth_moving(situation, from);
     let (from_bytes, to_bytes) = (from.bytes, to.bytes);
     let by_count =
         Reason::Fuller { from: from.node, from_replicas: from.replicas, to: to.node, to_replicas: to.replicas };
@@ -168,8 +172,7 @@ pub(super) fn migrate<'a>(
     let is_crowded =
         |hint: &&NodeHint| is_small && has_surplus(hint) && nodes.shares(settings).extra_replicas(hint) > 1;
     let crowded: Vec<&NodeHint> = roster.staying(&[]).into_iter().filter(is_crowded).collect();
-    let is_full = |hint: &&NodeHint| hint.free_disk_bytes == 0 && Data::of(hint, 0).is_filling(emptiest, settings);
-    let full = roster.voters.iter().filter(|voter| voter.is_alive()).filter_map(|voter| voter.hint).find(is_full);
+    let full = full_voter(situation, roster);
     let holds = full.is_some() || has_surplus(own) || dependent.clone().next().is_some() || !crowded.is_empty();
     if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) || is_small && !may_draw {
         return None;
@@ -194,6 +197,33 @@ pub(super) fn migrate<'a>(
     let is_urgent = own.replicas > settings.max_replicas_per_node || Data::of(own, 0).is_filling(emptiest, settings);
     let offers = has_surplus(own) && (!is_small || is_urgent || random_below(rng, among as usize) < MIN_OFFERS);
     helped.into_iter().chain(offers.then_some(own)).find_map(|from| move_off(situation, roster, from, rng))
+}
+
+/// Returns a voter whose disk is full, while another node's disk is much emptier.
+fn full_voter<'a>(situation: &Situation<'a>, roster: &Roster<'a>) -> Option<&'a NodeHint> {
+    let emptiest = Data { bytes: 0, disk_permille: situation.nodes.least_disk_space_permille() };
+    let mut alive = roster.voters.iter().filter(|voter| voter.is_alive()).filter_map(|voter| voter.hint);
+    alive.find(|hint| hint.free_disk_bytes == 0 && Data::of(hint, 0).is_filling(emptiest, situation.settings))
+}
+
+/// Reports why no node can take the replica of a voter with a full disk.
+pub(super) fn blocked_relief<'a>(situation: &Situation<'a>, roster: &Roster<'a>) -> Option<Proposal> {
+    let Situation { group, nodes, settings, .. } = *situation;
+    let from = full_voter(situation, roster).filter(|from| is_worth_moving(situation, from))?;
+    let place = Placement { replaces: Some(from), ..Placement::beside(roster.staying(&[from.node])) };
+    let request = place.request(settings, nodes, group.load.bytes);
+    let spare = || nodes.hints().iter().filter(|to| to.usable() && !roster.has(to.node));
+    let takes =
+        |to: &NodeHint| request.admits(&to.candidate()) && reason_to_move(situation, &place.others, from, to).is_some();
+    if spare().any(takes) {
+        return None;
+    }
+    let obstacle = match request.place(spare().map(NodeHint::candidate)) {
+        // The copy would leave that disk about as full.
+        Ok(best) => Obstacle::NoRoom(best.first()?.node),
+        Err(obstacle) => obstacle,
+    };
+    Some(Proposal { action: Action::Nothing, reason: Reason::NoCandidate { wanted: 1, obstacle } })
 }
 
 /// Decides by a random draw which of the `crowded` voters to replace, in one change.

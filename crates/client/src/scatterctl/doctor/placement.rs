@@ -40,18 +40,20 @@ pub(super) fn check_settings(statuses: &[Value], notes: &mut Findings) {
 /// Adds a note for each cause of a waiting repair or drain. `nodes` comes from `/v1/nodes`.
 pub(super) fn check_waiting(nodes: &[Value], statuses: &[Value], notes: &mut Findings) {
     let is_draining = nodes.iter().any(|node| node["state"] == "draining");
+    let is_full = statuses.iter().any(|node| node["disk_full"] == true);
+    let moves = if is_full { "repairs, drains or moves off a full disk" } else { "repairs or drains" };
     let mut causes: BTreeMap<(&str, String), String> = BTreeMap::new();
     for waiting in statuses.iter().flat_map(|node| list(node, "waiting")) {
         let kind = match waiting["obstacle"].as_str() {
             // A cluster may be smaller than its target size, and dead nodes have their own findings.
-            Some("no_node") if !is_draining => continue,
+            Some("no_node") if !is_draining && !is_full => continue,
             Some("busy" | "unresponsive") => WAITING_KIND,
             Some(_) | None => BLOCKED_KIND,
         };
         causes.entry((kind, cell(&waiting["text"]))).or_insert_with(|| cell(&waiting["group"]));
     }
     for ((kind, cause), group) in causes {
-        notes.add(kind, format!("repairs or drains wait, as in group {group}: {cause}"), Some(&group), None);
+        notes.add(kind, format!("{moves} wait, as in group {group}: {cause}"), Some(&group), None);
     }
 }
 
@@ -74,12 +76,13 @@ mod tests {
             ("alive", "no_room", Some(BLOCKED_KIND)),
             ("alive", "busy", Some(WAITING_KIND)),
             ("alive", "no_node", None),
+            ("full", "no_node", Some(BLOCKED_KIND)),
             ("draining", "no_node", Some(BLOCKED_KIND)),
         ] {
             let mut notes = Findings::default();
             check_waiting(
                 &[json!({ "state": state })],
-                &[json!({ "waiting": [{ "obstacle": obstacle }] })],
+                &[json!({ "disk_full": state == "full", "waiting": [{ "obstacle": obstacle }] })],
                 &mut notes,
             );
             assert_eq!(notes.0.keys().next().map(String::as_str), kind);

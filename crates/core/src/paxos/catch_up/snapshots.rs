@@ -59,6 +59,10 @@ impl Replica {
     /// Starts a snapshot transfer, because this replica lacks entries that `from` has already truncated from its log.
     pub(crate) fn on_truncated(&mut self, from: ReplicaName, through: Slot, cx: &mut Context<'_>) {
         let barred = self.ignores_catch_up();
+        // A new learner copies from an active leader. Another member may lag behind the leader's log, and the leader
+        // extends its membership change only for the chunks that it sends itself.
+        let is_new = self.state.report.is_none() && self.state.name.incarnation > Incarnation(1);
+        let from = self.followed_leader().filter(|_| is_new && self.has_active_leader(None, cx)).unwrap_or(from);
         // A new leader takes over a transfer without data, because its predecessor may never answer. Otherwise a
         // transfer switches to a new sender only after the current sender has timed out.
         let may_take_over = self.state.report.is_none() && self.followed_leader() == Some(from);

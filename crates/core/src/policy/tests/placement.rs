@@ -128,6 +128,24 @@ fn a_full_follower_is_relieved() {
 }
 
 #[test]
+fn a_blocked_relief_names_the_cause() {
+    fn disk(disk_space_permille: u32) -> Usage {
+        Usage { disk_space_permille, ..Usage::default() }
+    }
+    let with = |change: fn(&mut NodeHint)| {
+        let mut fixture = in_zones("abcc").only(|on| (on.migrate, on.zones) = (true, true));
+        fixture.nodes.iter_mut().for_each(|hint| hint.usage = Some(disk(10)));
+        (fixture.node(3).usage, fixture.node(3).free_disk_bytes) = (Some(disk(950)), 0);
+        change(fixture.node(4));
+        obstacle(&mut fixture, 1)
+    };
+    assert_eq!(with(|to| to.incoming = 1), Some(Obstacle::Busy(NodeId(4))));
+    assert_eq!(with(|to| to.free_disk_bytes = 1), Some(Obstacle::NoRoom(NodeId(4))));
+    assert_eq!(with(|to| to.usage = Some(disk(940))), Some(Obstacle::NoRoom(NodeId(4))));
+    assert_eq!(with(|to| to.zone = "a".to_owned()), Some(Obstacle::NoNode));
+}
+
+#[test]
 fn one_node_changes_no_shared_setting_for_the_worse() {
     let usual = Settings { target_size: 5, min_size: 5, ..Settings::default() };
     let mut odd = Settings { max_replicas_per_node: 1, reserved_disk_bytes: 0, ..Settings::default() };
