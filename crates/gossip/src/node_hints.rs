@@ -35,9 +35,10 @@ impl Gossip {
 }
 
 /// Builds the hint for one node. A node without a load report appears to have no free disk space, so policies place no
-/// replicas on it.
+/// replicas on it. Reports count only once the profile has arrived, because it names the zone.
 fn hint(node: &Node, capacity: u64, aliases: &BTreeMap<HostId, HostId>) -> NodeHint {
-    let (load, reported_at) = node.load().unwrap_or((Load::default(), Instant(0)));
+    let usage = node.profile().and(node.usage());
+    let (load, reported_at) = node.profile().and(node.load()).unwrap_or((Load::default(), Instant(0)));
     let trips = node.profile().map(|profile| profile.trips.as_slice()).unwrap_or_default();
     let flags = node.profile().map(|profile| profile.flags).unwrap_or_default();
     let busy = load.operations_per_second.saturating_mul(1000) / capacity.max(1);
@@ -58,8 +59,8 @@ fn hint(node: &Node, capacity: u64, aliases: &BTreeMap<HostId, HostId>) -> NodeH
         },
         is_first_boot: node.identity().boot == 1,
         age: Duration::from_secs(load.uptime_seconds),
-        load_permille: u32::try_from(busy).unwrap_or(u32::MAX).max(node.usage().map_or(0, |usage| usage.load_permille)),
-        usage: node.usage(),
+        load_permille: u32::try_from(busy).unwrap_or(u32::MAX).max(usage.map_or(0, |usage| usage.load_permille)),
+        usage,
         bytes: load.bytes,
         operations_per_second: load.operations_per_second,
         replicas: load.replicas,

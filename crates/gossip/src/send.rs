@@ -108,11 +108,12 @@ impl Gossip {
     }
 
     fn add_loads(&mut self, datagram: &mut Datagram, to: NodeId) {
-        // Only the peer's profile shows whether the reports must come with their hosts.
-        if self.nodes.get(to).and_then(Node::profile).is_none().or_bug(Bug::LoadPrecedesHost, || false) {
+        let supports = |flags| self.nodes.get(to).is_some_and(|node| node.announces(flags));
+        // Only the profile of the peer's current boot shows whether the reports must come with their hosts.
+        let has_profile = supports(Flags::default());
+        if !has_profile.or_bug(Bug::LoadPrecedesHost, || true) {
             return;
         }
-        let supports = |flags| self.nodes.get(to).is_some_and(|node| node.announces(flags));
         let (supports_usage, supports_hosts) = (supports(Flags::USAGE), supports(Flags::HOSTS));
         let supports_settings = supports(Flags::SETTINGS);
         let reports = self.nodes.sample_loads(self.settings.loads_per_datagram, &mut self.rng);

@@ -151,6 +151,10 @@ fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Ve
     if settings.switches.latency {
         proposals.extend(latency::propose(situation, &roster, memory, rng));
     }
+    // A voter that has not reported yet could share a zone or host with any node.
+    if !roster.knows_locations() {
+        proposals.retain(|proposal| !roster.is_changed_by(&proposal.action));
+    }
     // Actionable proposals come before proposals that only report a blocked action.
     proposals.sort_by_key(|proposal| !proposal.action.is_actionable());
     proposals

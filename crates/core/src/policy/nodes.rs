@@ -133,6 +133,11 @@ impl NodeHint {
         self.free_disk_bytes == 0 && self.usage.is_some_and(|usage| usage.disk_space_permille >= FILLING_PERMILLE)
     }
 
+    /// Returns true if the node's first report has arrived. Until then its zone and host may be missing.
+    pub(super) fn has_reported(&self) -> bool {
+        self.free_disk_bytes > 0 || self.reported_at != Instant(0)
+    }
+
     pub(super) fn location(&self) -> Location<'_> {
         Location { zone: &self.zone, host: self.host }
     }
@@ -140,7 +145,7 @@ impl NodeHint {
     pub(super) fn candidate(&self) -> Candidate<'_> {
         // A node also shows no free space before its first report, and while it has a backlog of writes.
         let has_space = self.usage.is_some_and(|usage| usage.disk_space_permille < FILLING_PERMILLE);
-        let is_behind = self.free_disk_bytes == 0 && (self.reported_at == Instant(0) || has_space);
+        let is_behind = !self.has_reported() || self.free_disk_bytes == 0 && has_space;
         Candidate {
             node: self.node,
             location: self.location(),

@@ -45,7 +45,7 @@ pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut R
     })
 }
 
-/// Returns true while a `repair` that would make a healthy group depend on one zone or host must wait for the damping
+/// Returns true while a `repair` that could make a healthy group depend on one zone or host must wait for the damping
 /// time. A better placed node may only seem to be leaving, because it reports a drain while it restarts.
 pub(super) fn is_premature(
     situation: &Situation<'_>,
@@ -60,7 +60,8 @@ pub(super) fn is_premature(
             let mut after = roster.staying(remove);
             after.extend(add.iter().filter_map(|(node, _)| situation.hint(*node)));
             let is_healthy = roster.voters.iter().all(|voter| voter.is_alive() && !voter.is_failing());
-            is_healthy && roster.tolerance(0, &[]) > Some(0) && weakens(settings, &roster.staying(&[]), &after)
+            let may_weaken = !roster.knows_locations() || weakens(settings, &roster.staying(&[]), &after);
+            is_healthy && roster.tolerance(0, &[]) > Some(0) && may_weaken
         }
         // Waiting for a turn does not restart the timer.
         Some(Proposal { reason: Reason::NoCandidate { obstacle: Obstacle::Busy(_), .. }, .. }) => return false,

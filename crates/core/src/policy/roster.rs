@@ -121,6 +121,18 @@ impl<'a> Roster<'a> {
         self.voters.iter().any(|voter| voter.hint.is_none() && voter.state == VoterState::Unresponsive)
     }
 
+    /// Returns true if the zone and host of every voter are known, except for voters that are due for replacement.
+    pub(super) fn knows_locations(&self) -> bool {
+        let mut expected = self.voters.iter().filter(|voter| !matches!(voter.state, VoterState::Lost { .. }));
+        expected.all(|voter| voter.hint.is_some_and(NodeHint::has_reported))
+    }
+
+    /// Returns true if `action` adds or removes a voter.
+    pub(super) fn is_changed_by(&self, action: &Action) -> bool {
+        let Action::ChangeMembers { add, remove } = action else { return false };
+        !add.is_empty() || remove.iter().any(|node| self.has(*node))
+    }
+
     /// Returns true if a majority of the voters is alive.
     pub(super) fn has_majority(&self) -> bool {
         self.alive() >= majority_of(self.size())

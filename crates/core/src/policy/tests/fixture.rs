@@ -70,6 +70,8 @@ pub(super) struct Fixture {
     pub(super) memory: Damping,
     pub(super) budget: Budget,
     pub(super) absences: Absences,
+    /// A node whose first report has not arrived.
+    pub(super) unreported: Option<u64>,
 }
 
 impl Fixture {
@@ -90,6 +92,7 @@ impl Fixture {
             memory: Damping::default(),
             budget: Budget::default(),
             absences: Absences::default(),
+            unreported: None,
         }
     }
 
@@ -127,7 +130,11 @@ impl Fixture {
             successor: neighbour,
             round_trips: &self.round_trips,
         };
-        let nodes = Nodes::new(self.nodes.iter().map(|hint| NodeHint { reported_at: now, ..hint.clone() }).collect());
+        let gossiped = |hint: &NodeHint| match self.unreported == Some(hint.node.0) {
+            true => NodeHint { host: None, free_disk_bytes: 0, reported_at: Instant(0), ..hint.clone() },
+            false => NodeHint { reported_at: now, ..hint.clone() },
+        };
+        let nodes = Nodes::new(self.nodes.iter().map(gossiped).collect());
         let nodes = nodes.with_lost(self.absences.lost(&self.settings, &self.nodes));
         let situation = Situation {
             group: &group,

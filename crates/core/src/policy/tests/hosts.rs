@@ -3,8 +3,9 @@
 use super::fixture::{Fixture, member};
 use super::model::Model;
 use super::properties::{HOUR, QUIET, check_placed, settings, some_nodes, warm};
-use crate::policy::HostId;
+use crate::policy::{Damping, HostId};
 use crate::rng::Rng;
+use crate::time::Instant;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -63,6 +64,33 @@ fn a_surplus_voter_leaves_the_shared_host() {
     let mut fixture = on_hosts("xxyz");
     fixture.members.push(member(4));
     assert_eq!(fixture.change(1), Some((vec![], vec![2], "surplus")));
+}
+
+#[test]
+fn optional_changes_wait_for_the_host_of_every_voter() {
+    let mut joining = on_hosts("xyzx").only(|switches| (switches.migrate, switches.zones) = (true, true));
+    (joining.node(4).replicas, joining.node(4).bytes) = (0, 0);
+    let mut surplus = on_hosts("xyzz");
+    surplus.members.push(member(4));
+    for (mut fixture, reason) in [(joining, "joining_node"), (surplus, "surplus"), (on_hosts("xxyz"), "host_shared")] {
+        assert_eq!(fixture.drawn().map(|(_, reason)| reason), Some(reason));
+        fixture.unreported = Some(3);
+        assert_eq!(fixture.drawn(), None, "{reason}");
+    }
+}
+
+#[test]
+fn an_unknown_host_delays_a_drain_but_no_replacement() {
+    let now = Instant(1 << 50);
+    let mut fixture = on_hosts("xyzw");
+    fixture.node(2).draining = true;
+    assert!(fixture.decide_at(now, 1)[0].action.is_actionable());
+    fixture.unreported = Some(3);
+    assert!(fixture.decide_at(now, 1).is_empty());
+    assert_eq!(fixture.change(1), Some((vec![4], vec![2], "draining")));
+    fixture.kill(2);
+    fixture.memory = Damping::default();
+    assert!(fixture.decide_at(now, 1)[0].action.is_actionable());
 }
 
 proptest! {
