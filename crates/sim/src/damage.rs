@@ -16,7 +16,7 @@ use crate::world::{Event, World};
 use scatter_core::group::StoreSpan;
 use scatter_core::input::Input;
 use scatter_core::store::{Read, Store, Visit};
-use scatter_core::types::{GroupId, ReplicaName, Slot};
+use scatter_core::types::{GroupId, NodeId, ReplicaName, Slot};
 use std::collections::BTreeMap;
 
 /// The salt of this module's random stream.
@@ -35,6 +35,8 @@ pub struct Damage {
     pub(crate) is_active: bool,
     /// The shape of each group when a block was last damaged.
     shapes: BTreeMap<GroupId, last_copy::Shape>,
+    /// The slot through which each damaged replica had truncated its log when it detected the damage.
+    truncated_at_detection: BTreeMap<(NodeId, GroupId), Slot>,
     /// True if the run has ended with a loss that the nodes could not prevent.
     pub(crate) has_excused_loss: bool,
 }
@@ -47,6 +49,7 @@ impl Damage {
             rebuilds: 0,
             is_active: false,
             shapes: BTreeMap::new(),
+            truncated_at_detection: BTreeMap::new(),
             has_excused_loss: false,
         }
     }

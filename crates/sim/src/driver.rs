@@ -124,6 +124,7 @@ impl World {
         }
         self.check_retention(host, &effects.writes, &installed)?;
         self.execute(host, effects)?;
+        self.note_damaged_logs(host);
         self.check_replay(host)
     }
 

@@ -1,15 +1,16 @@
 //! I139: no membership change or range transfer gives up a group's last good copy after the damage was detected.
 //!
 //! Damage counts as detected once the core of the damaged node has heard of its quarantine. A change that began earlier
-//! can still lose the last good copy, and so can a fault. Such a loss ends the run, because the group then waits for
-//! the operator.
+//! can still lose the last good copy, and so can an earlier truncation of the log, or a fault. Such a loss ends the
+//! run, because the group then waits for the operator.
 
 use crate::driver::status_of;
 use crate::history::Time;
-use crate::host::Process;
+use crate::host::{Host, Process};
 use crate::invariants::{CheckResult, InvariantViolation, require, voters};
 use crate::world::World;
 use scatter_core::codec::Decode;
+use scatter_core::durable::Write;
 use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::group::{Configuration, touches};
 use scatter_core::input::Input;
@@ -84,44 +85,73 @@ impl World {
         Some(spans.iter().any(|span| touches(span, &tablets.0)))
     }
 
-    /// Returns true if each voter is damaged, or needs entries that the damaged voters no longer have.
-    fn lacks_good_copy(&self, group: GroupId, voters: &[NodeId]) -> bool {
-        let (damaged, intact): (Vec<NodeId>, Vec<NodeId>) =
-            voters.iter().partition(|node| self.has_damaged_copy(**node, group) == Some(true));
-        let logs = damaged.iter().filter_map(|node| self.hosts[self.directory[node]].disk.log.replicas.get(&group));
-        let truncated = logs.map(|log| log.truncated).min().unwrap_or_default();
-        let is_outdated = |node: NodeId| {
-            let status = self.process_of(node).and_then(|process| status_of(&process.node, group));
-            status.is_some_and(|status| status.decided.max(Slot(1)) < truncated)
-        };
-        !damaged.is_empty() && intact.into_iter().all(is_outdated)
+    /// Records how far a host has truncated the logs of its newly quarantined replicas. The record outlasts restarts.
+    pub(crate) fn note_damaged_logs(&mut self, host: usize) {
+        let Host { process: Some(process), disk, .. } = &self.hosts[host] else { return };
+        let (own, records) = (process.node.id(), &mut self.damage.truncated_at_detection);
+        let is_damaged = |group: GroupId| process.applier.is_quarantined(group) || process.applier.is_damaged(group);
+        records.retain(|(node, group), _| *node != own || is_damaged(*group));
+        for group in process.detections.quarantined_at.keys().filter(|group| is_damaged(**group)) {
+            records.entry((own, *group)).or_insert_with(|| {
+                let unsynced = disk.syncing.iter().chain(&disk.waiting).flat_map(|(_, writes)| writes);
+                let slots = unsynced.filter_map(|write| match write {
+                    Write::Truncate { group: of, through } if of == group => Some(*through),
+                    _ => None,
+                });
+                slots.chain(disk.log.replicas.get(group).map(|log| log.truncated)).max().unwrap_or_default()
+            });
+        }
     }
 
-    /// Ends the run if a group has no good copy, and has changed its voters or its range, or lost a voter's disk, since
-    /// the last block was damaged. Any other loss violates I122.
-    pub(crate) fn end_after_excused_loss(&mut self) -> CheckResult {
-        for group in self.groups() {
-            let shape = self.shape(group);
-            let has_changed = self.damage.shapes.get(&group) != Some(&shape);
-            if has_changed && self.lacks_good_copy(group, &shape.voters) {
-                self.damage.has_excused_loss = true;
-                return Err(InvariantViolation { number: 122, text: format!("group {group} has no good copy") });
-            }
+    /// Returns true if a group has no good copy for a reason that the nodes could not prevent.
+    fn has_excused_loss(&self, group: GroupId) -> bool {
+        let (now, before) = (self.shape(group), self.damage.shapes.get(&group));
+        let damaged = || now.voters.iter().filter(|node| !now.intact.contains(node));
+        if damaged().next().is_none() {
+            return false;
         }
-        Ok(())
+        let has_lost_good_disk = before.is_some_and(|before| before.intact.iter().any(|node| self.is_lost(*node)));
+        if now.intact.is_empty() {
+            // I139 has checked that a change began before the detection.
+            return before.is_none_or(|before| {
+                before.range_version != now.range_version || before.intact.iter().any(|node| !now.voters.contains(node))
+            });
+        }
+        // An intact voter is no good copy if it needs entries that no damaged voter has. A truncation after the
+        // detection is no excuse, unless a fault has destroyed a copy that could have sent a snapshot.
+        let truncated = damaged().filter_map(|node| {
+            let slot = self.hosts[self.directory[node]].disk.log.replicas.get(&group)?.truncated;
+            let excused = self.damage.truncated_at_detection.get(&(*node, group)).filter(|_| !has_lost_good_disk);
+            Some(excused.map_or(slot, |excused| slot.min(*excused)))
+        });
+        let truncated = truncated.min().unwrap_or_default();
+        now.intact.iter().all(|node| {
+            let status = self.process_of(*node).and_then(|process| status_of(&process.node, group));
+            status.is_some_and(|status| status.decided.max(Slot(1)) < truncated)
+        })
+    }
+
+    /// Ends the run after an excused loss. Any other loss violates I122.
+    pub(crate) fn end_after_excused_loss(&mut self) -> CheckResult {
+        let Some(group) = self.groups().into_iter().find(|group| self.has_excused_loss(*group)) else { return Ok(()) };
+        self.damage.has_excused_loss = true;
+        Err(InvariantViolation { number: 122, text: format!("group {group} has no good copy") })
     }
 
     pub(super) fn shape(&self, group: GroupId) -> Shape {
         let mut voters = self.observer.configuration(group).map(voters).unwrap_or_default();
         voters.retain(|node| !self.is_lost(*node));
-        Shape { voters, range_version: self.observer.newest(group).map(|state| state.range_version) }
+        let intact = voters.iter().copied().filter(|node| self.has_damaged_copy(*node, group) != Some(true)).collect();
+        Shape { voters, intact, range_version: self.observer.newest(group).map(|state| state.range_version) }
     }
 }
 
 /// The properties of a group that decide which copies count.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub(super) struct Shape {
     /// The voters that still have their disks.
     voters: Vec<NodeId>,
+    /// Those of them that run no damaged replica.
+    intact: Vec<NodeId>,
     range_version: Option<RangeVersion>,
 }
