@@ -1,6 +1,7 @@
 //! Tests the client against fake nodes: leader changes, rejections, crashes, frozen nodes, lost connections and reused
 //! addresses.
 
+mod clock;
 mod cuts;
 mod shed;
 mod stalled;
@@ -18,7 +19,8 @@ use scatter_protocol::types::GroupId;
 use scatter_wire::{AdminRequest, NodeState, Refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A timeout that a passing test never reaches.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -163,6 +165,7 @@ async fn follows_leader_change() {
 
 #[tokio::test]
 async fn waits_for_election() {
+    clock::ignore_host_stalls();
     let (cluster, client) = start().await;
     cluster.depose();
     let waiting = tokio::spawn({
@@ -303,6 +306,7 @@ async fn fails_over_from_frozen_leader() {
 
 #[tokio::test]
 async fn short_timeouts_trigger_leader_search() {
+    clock::ignore_host_stalls();
     let cluster = Cluster::start(3).await;
     // `patience` and `refresh` are so long that the client searches for a new leader only as a request nears its
     // deadline.
@@ -322,6 +326,7 @@ async fn short_timeouts_trigger_leader_search() {
 
 #[tokio::test]
 async fn write_to_frozen_leader_is_unknown() {
+    clock::ignore_host_stalls();
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.freeze(1, true);
@@ -484,6 +489,7 @@ async fn aborted_admin_operation_is_not_retried() {
 
 #[tokio::test]
 async fn dry_run_is_retried_and_never_unknown() {
+    clock::ignore_host_stalls();
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the client is connected");
     cluster.group.lock().rejections.push_back(Refusal::Unknown);
@@ -536,6 +542,7 @@ async fn seeds_are_lost_once_only_other_nodes_run() {
 
 #[tokio::test]
 async fn write_to_sealed_range_retries_until_timeout() {
+    clock::ignore_host_stalls();
     let (cluster, client) = start().await;
     for _ in 0..6 {
         cluster.inject(Fault::Reject(Refusal::Sealed));
@@ -554,6 +561,7 @@ async fn write_to_sealed_range_retries_until_timeout() {
 
 #[tokio::test]
 async fn only_versioned_admin_operation_fails_over() {
+    clock::ignore_host_stalls();
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the leader is known");
     cluster.freeze(1, true);
@@ -612,6 +620,7 @@ async fn builds_and_validates_reshape_requests() {
 
 #[tokio::test]
 async fn admin_operation_in_flight_is_not_hedged() {
+    clock::ignore_host_stalls();
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the client is connected");
     cluster.freeze(1, true);

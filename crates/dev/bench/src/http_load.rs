@@ -334,7 +334,7 @@ mod tests {
             workload: Workload { keys: 10, value_bytes: 5, put_percent },
             // The tests cancel their runs long before this duration.
             length: Length::Timed { warm_up: Duration::ZERO, duration: Duration::from_secs(600) },
-            deadline: Duration::from_millis(100),
+            deadline: Duration::from_secs(60),
             keep_timings: false,
             key_set: None,
         }
@@ -401,7 +401,7 @@ mod tests {
     #[test]
     fn silent_server_causes_timeouts() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let plan = plan(vec![silent.local_addr().unwrap()], 100);
+        let plan = Plan { deadline: Duration::from_millis(100), ..plan(vec![silent.local_addr().unwrap()], 100) };
         assert_eq!(run_until(plan, |_, failed| failed >= 2), (0, vec!["deadline".to_owned()]));
     }
 

@@ -82,8 +82,9 @@ fn unresponsive_peer_is_retried() {
             let mut connections = Vec::new();
             loop {
                 let (mut stream, _) = listener.accept().await.expect("a connection");
-                handshake::accept(&mut stream).await.expect("a hello");
-                drop(handshake::welcome(&mut stream, identity(BOB)).await);
+                if handshake::accept(&mut stream).await.is_ok() {
+                    drop(handshake::welcome(&mut stream, identity(BOB)).await);
+                }
                 connections.push(stream);
             }
         };

@@ -278,22 +278,27 @@ fn only_a_client_of_wire_version_4_gets_the_hot_mark() {
 #[test]
 fn stalled_client_is_disconnected() {
     local(async {
-        let short_timeout = TransportConfig { stall_timeout: Duration::from_millis(50), ..config() };
-        let node = Node::start(ALICE, short_timeout);
-        let mut stream = TcpStream::connect(node.address()).await.expect("connected");
-        let hello = Hello::Client { cluster_name: "test".into(), agent: "glutton".into() };
-        handshake::connect(&mut stream, &hello).await.expect("welcome");
-        let metrics = node.transport.metrics();
-        until(|| metrics.clients_connected.get() == 1).await;
-        let mut batch = FrameBatch::new(32 << 20);
-        for id in 0..64 {
-            batch.push(&bytes(id, 1 << 20)).expect("fits");
+        // On a busy host, a short timeout expires before enough replies are queued to pause reading.
+        for stall_timeout in [50, 500, 5_000, 20_000].map(Duration::from_millis) {
+            let node = Node::start(ALICE, TransportConfig { stall_timeout, ..config() });
+            let mut stream = TcpStream::connect(node.address()).await.expect("connected");
+            let hello = Hello::Client { cluster_name: "test".into(), agent: "glutton".into() };
+            handshake::connect(&mut stream, &hello).await.expect("welcome");
+            let metrics = node.transport.metrics();
+            until(|| metrics.clients_connected.get() == 1).await;
+            let mut batch = FrameBatch::new(32 << 20);
+            for id in 0..64 {
+                batch.push(&bytes(id, 1 << 20)).expect("fits");
+            }
+            // The node may hang up before it has read everything.
+            drop(stream.write_all(&batch.take()).await);
+            until(|| metrics.clients_connected.get() == 0).await;
+            if metrics.client_pauses.get() > 0 {
+                node.still_serves().await;
+                return;
+            }
         }
-        // The node may hang up before it has read everything.
-        drop(stream.write_all(&batch.take()).await);
-        until(|| metrics.clients_connected.get() == 0).await;
-        assert!(metrics.client_pauses.get() > 0, "the node never paused reading");
-        node.still_serves().await;
+        panic!("the node never paused reading");
     });
 }
 

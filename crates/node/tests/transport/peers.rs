@@ -27,6 +27,7 @@ async fn two_channels(node: &Node) -> (TcpStream, TcpStream) {
             Hello::Client { .. } => panic!("not a client"),
         }
     }
+    until(|| [Channel::Control, Channel::Bulk].iter().all(|it| node.transport.is_connected(BOB, *it))).await;
     (control.expect("connected"), bulk.expect("connected"))
 }
 
@@ -136,8 +137,12 @@ fn stalled_peer_is_disconnected() {
         let short_timeout = TransportConfig { stall_timeout: Duration::from_millis(50), ..config() };
         let alice = Node::start(ALICE, short_timeout);
         let (_control, _bulk) = two_channels(&alice).await;
-        fill_bulk(&alice).await;
-        until(|| alice.transport.metrics().disconnected.get() == 1).await;
+        // The timeout may expire before the queue is full, so a dropped frame cannot end this loop.
+        while alice.transport.metrics().disconnected.get() == 0 {
+            alice.transport.send(BOB, Channel::Bulk, payload(1, 1 << 20));
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(alice.transport.metrics().disconnected.get(), 1);
         assert!(alice.transport.is_connected(BOB, Channel::Control));
     });
 }
