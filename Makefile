@@ -19,11 +19,12 @@ SEEDS ?= 200
 SEED ?=
 ARGS ?=
 MODEL ?=
+REST :=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
 .PHONY: bench paper python-test recipes external-test consul-test deps-test
-.PHONY: test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
+.PHONY: test-all test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # The steps of `verify` run in sequence, because each of them uses every core.
@@ -39,6 +40,7 @@ QUICK := $(if $(filter 1,$(OPTIMISE)),,$(addprefix --config profile.dev., \
 
 # The scatter-e2e tests start the real programs, so those must be built first.
 BUILD_TESTS := $(CARGO) build --workspace --bins --tests --examples
+DOC_TESTS := $(CARGO) test --workspace --doc --quiet
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 
 INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
@@ -52,9 +54,13 @@ run: deps ## Runs three nodes, a gateway and the admin page; SECURE=1 adds TLS, 
 	@$(CARGO) build $(QUICK) $(PROGRAMS)
 	@exec scripts/run.sh
 
-test: build-tests ## Runs the tests; ARGS goes to the test runner, and NEXTEST=0 ignores cargo-nextest
-	@$(CARGO) test --workspace --doc --quiet
-	@$(WITH_PROGRAMS) exec scripts/test.sh all $(ARGS)
+test: build-tests ## Tests every feature in a few minutes; ARGS=name finds any test, and NEXTEST=0 ignores cargo-nextest
+	@$(DOC_TESTS)
+	@$(WITH_PROGRAMS) exec scripts/test.sh basic $(ARGS)
+
+test-all: build-tests ## Runs all Rust tests, including the slow ones; REST=1 leaves out those of `make test`
+	@$(if $(filter 1,$(REST)),true,$(DOC_TESTS))
+	@$(WITH_PROGRAMS) exec scripts/test.sh $(if $(filter 1,$(REST)),rest,all) $(ARGS)
 
 test-quick: build-tests ## Runs only the libraries' unit tests and the golden traces
 	@exec scripts/test.sh quick $(ARGS)
@@ -64,7 +70,7 @@ fix: deps-lint ## Formats, and applies clippy's suggestions
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	cargo fmt --all
 
-verify: fmt-check shellcheck clippy doc deny test ## Runs the checks that every change must pass
+verify: fmt-check shellcheck clippy doc deny test-all ## Runs the checks that every change must pass
 	@$(MAKE) loom
 	@$(MAKE) sim SEEDS=$(SEEDS)
 	@echo "verify: everything passed"

@@ -2,6 +2,8 @@
 # Runs the tests that `make build-tests` has built, with cargo-nextest if it is installed.
 #
 #   scripts/test.sh all [ARGUMENT...]         every test except the doc tests; the arguments go to the test runner
+#   scripts/test.sh basic [ARGUMENT...]       the selection of `make test`; a filter among the arguments replaces it
+#   scripts/test.sh rest [ARGUMENT...]        the tests that "basic" leaves out; a filter replaces this selection too
 #   scripts/test.sh processes [ARGUMENT...]   the tests that start real processes
 #   scripts/test.sh quick [ARGUMENT...]       the libraries' unit tests and the golden traces, always with `cargo test`
 #
@@ -10,21 +12,66 @@
 # The commands select the workspace, because single packages would get other Cargo features and be compiled again.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-[[ ${1:-} =~ ^(all|processes|quick)$ ]] || { echo "usage: scripts/test.sh all|processes|quick" >&2; exit 2; }
+suites='all|basic|rest|processes|quick'
+[[ ${1:-} =~ ^($suites)$ ]] || { echo "usage: scripts/test.sh $suites" >&2; exit 2; }
 suite=$1
 arguments=("${@:2}")
 [[ " $* " = *" -- "* ]] || arguments+=(--)
-command -v ps >/dev/null || [ -n "${SCATTER_RUN_ALL:-}" ] || arguments+=(--skip ::portable::)
+process_targets=( --test processes --test commands --test metrics --test smoke --test judge )
+# Further cores add no tests, because all clusters share one disk.
+cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+cores=$((cores < 16 ? cores : 16))
 # Tests that share a process also share its limit on open files.
 ulimit -S -n hard
 
 cargo_test() { scripts/cargo.sh test --workspace --no-fail-fast "$@" "${arguments[@]}"; }
 
-# The testbed admits three tests at once. The spare threads let light tests overtake the heavy ones that wait.
+# The testbed admits one test more than there are cores. The spare threads let light tests overtake waiting heavy ones.
 process_tests() {
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-8} \
-        cargo_test --test processes --test commands --test metrics --test smoke --test judge --bin scatter-churn
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((cores + 6))} cargo_test "${process_targets[@]}" --bin scatter-churn
 }
+
+can_run_portable() { command -v ps >/dev/null || [ -n "${SCATTER_RUN_ALL:-}" ]; }
+
+has_filter() {
+    local argument
+    for argument in "${arguments[@]}"; do
+        case $argument in [!0-9-]* | -E* | --filter* | --skip* | --exact) return 0 ;; esac
+    done
+    return 1
+}
+
+list_tests() { scripts/cargo.sh test --workspace --quiet "$@" -- --list | sed -n 's/: test$//p'; }
+
+# Prints the tests among $2 that the file $1 lists. Fails if a line of the file matches none.
+listed_in() {
+    local line
+    while read -r line || [ -n "$line" ]; do
+        [[ -z $line || $line = \#* ]] || grep -x -e "${line//\*/.*}" <<<"$2" \
+            || { echo "test: $1 lists $line, but there is no such test" >&2; return 1; }
+    done <"$1"
+}
+
+# "rest" runs exactly the names that "basic" skips, so each test belongs to one of them.
+select_tests() {
+    local all processes basic rest name
+    all=$(list_tests --tests)
+    processes=$(list_tests "${process_targets[@]}")
+    basic=$(listed_in .config/basic-process-tests.txt "$processes")
+    rest=$(listed_in .config/slow-tests.txt "$all")
+    rest+=" $(grep -v -x -F "$basic" <<<"$processes")"
+    [ "$suite" = rest ] || can_run_portable || rest+=" $(sed -n /::portable::/p <<<"$all")"
+    arguments+=(--exact)
+    for name in $rest; do
+        if [ "$suite" = rest ]; then arguments+=("$name"); else arguments+=(--skip "$name"); fi
+    done
+}
+
+if [[ $suite =~ basic|rest ]] && ! has_filter; then
+    select_tests
+else
+    can_run_portable || arguments+=(--skip ::portable::)
+fi
 
 if [ "$suite" = quick ]; then
     # Property tests try fewer cases, and the sweeps over seeds are left out.
@@ -33,9 +80,9 @@ if [ "$suite" = quick ]; then
     scripts/cargo.sh test --workspace --quiet --test main golden::
 elif [ "${NEXTEST:-1}" != 0 ] && cargo nextest --version >/dev/null 2>&1; then
     filter=()
-    [ "$suite" = all ] || filter=(--filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))')
+    [ "$suite" != processes ] || filter=(--filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))')
     # Process tests mostly wait, so more tests run at once than there are cores.
-    export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(getconf _NPROCESSORS_ONLN) + 2))}
+    export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((cores + 2))}
     exec scripts/cargo.sh nextest run --workspace "${filter[@]}" "${arguments[@]}"
 elif [ "$suite" = processes ]; then
     process_tests

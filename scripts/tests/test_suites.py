@@ -1,4 +1,4 @@
-"""Tests scripts/test.sh without nextest, with a stub of cargo."""
+"""Tests scripts/test.sh with a stub of cargo."""
 
 import subprocess
 from pathlib import Path
@@ -11,3 +11,45 @@ def test_both_halves_run_and_either_can_fail(failing: str, code: int) -> None:
     Path("scripts/cargo.sh").write_text(f'#!/bin/bash\necho "$*"\n[[ $* != *{failing}* ]]\n')
     done = subprocess.run("NEXTEST=0 scripts/test.sh all name", shell=True, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout.count(" name --")) == (code, 2)
+
+
+CARGO = r"""#!/bin/bash
+case $* in
+    *--tests*--list) printf '%s: test\n' unit sweep::one sweep::two starts starts_again ;;
+    *--list) printf '%s: test\n' starts starts_again ;;
+    *) echo "$*" ;;
+esac
+"""
+
+
+def run_suite(arguments: str, basic: str = "starts", slow: str = "sweep::*") -> subprocess.CompletedProcess[str]:
+    Path("scripts/cargo.sh").write_text(CARGO)
+    Path(".config").mkdir()
+    Path(".config/basic-process-tests.txt").write_text(f"# A comment.\n\n{basic}\n")
+    Path(".config/slow-tests.txt").write_text(slow)
+    command = f"SCATTER_RUN_ALL=1 scripts/test.sh {arguments}"
+    return subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("nextest", ["0", "1"])
+@pytest.mark.parametrize(
+    ("arguments", "ending"),
+    [
+        ("basic", " -- --exact --skip sweep::one --skip sweep::two --skip starts_again"),
+        ("rest", " -- --exact sweep::one sweep::two starts_again"),
+        ("rest -j 2", " -j 2 -- --exact sweep::one sweep::two starts_again"),
+        ("basic sweep", " sweep --"),
+        ("all", " --"),
+    ],
+)
+def test_suites_divide_the_tests(arguments: str, ending: str, nextest: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NEXTEST", nextest)
+    done = run_suite(arguments)
+    assert (done.returncode, {line[-len(ending) :] for line in done.stdout.splitlines()}) == (0, {ending})
+
+
+@pytest.mark.parametrize(("basic", "slow"), [("start\nstarts", "unit"), ("unit", "unit"), ("starts", "gone::*")])
+def test_a_stale_name_fails(basic: str, slow: str) -> None:
+    done = run_suite("basic", basic, slow)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "there is no such test" in done.stderr

@@ -87,6 +87,11 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
+    // The names after `--exact` select tests, unless they are skipped.
+    let has = |wanted: &str| std::env::args().any(|argument| argument == wanted);
+    if has("--exact") && has("process") == has("--skip") {
+        return ExitCode::SUCCESS;
+    }
     bad_settings_exit_with_2();
     prints_version_help_and_config();
     stdout_error_exits_with_1();

@@ -21,10 +21,20 @@ fn must_pass(seed: u64, profile: Option<Profile>) {
 }
 
 #[test]
+fn first_seeds_pass_in_every_profile() {
+    catch_panics();
+    for profile in Profile::ALL {
+        for seed in 1..=2 {
+            must_pass(seed, Some(*profile));
+        }
+    }
+}
+
+#[test]
 fn fixed_seeds_pass_in_every_profile() {
     catch_panics();
     for profile in Profile::ALL {
-        for seed in 1..=12 {
+        for seed in 3..=12 {
             must_pass(seed, Some(*profile));
         }
     }

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::sync::{Condvar, Mutex, PoisonError};
 
 const NEXTEST_CONFIG: &str = include_str!("../../../../.config/nextest.toml");
-const MAX_TESTS: usize = 3;
+/// Further cores add no tests, because all clusters share one disk.
+const MAX_CORES: usize = 16;
 const MAX_HEAVY_TESTS: usize = 1;
 
 static RUNNING: Mutex<Running> = Mutex::new(Running { all: 0, heavy: 0 });
@@ -30,7 +31,9 @@ struct Permit {
 impl Permit {
     fn acquire(is_heavy: bool) -> Self {
         let heavy = usize::from(is_heavy);
-        let is_full = |running: &mut Running| running.all == MAX_TESTS || running.heavy + heavy > MAX_HEAVY_TESTS;
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let slots = cores.min(MAX_CORES) + MAX_HEAVY_TESTS;
+        let is_full = |running: &mut Running| running.all >= slots || running.heavy + heavy > MAX_HEAVY_TESTS;
         let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
         let mut running = FINISHED.wait_while(running, is_full).unwrap_or_else(PoisonError::into_inner);
         running.all += 1;
