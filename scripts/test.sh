@@ -31,6 +31,8 @@ process_tests() {
     RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((cores + 6))} cargo_test "${process_targets[@]}" --bin scatter-churn
 }
 
+uses_nextest() { [ "${NEXTEST:-1}" != 0 ] && cargo nextest --version >/dev/null 2>&1; }
+
 can_run_portable() { command -v ps >/dev/null || [ -n "${SCATTER_RUN_ALL:-}" ]; }
 
 has_filter() {
@@ -54,13 +56,20 @@ listed_in() {
 
 # "rest" runs exactly the names that "basic" skips, so each test belongs to one of them.
 select_tests() {
-    local all processes basic rest name
+    local all processes basic rest name filterset
     all=$(list_tests --tests)
     processes=$(list_tests "${process_targets[@]}")
     basic=$(listed_in .config/basic-process-tests.txt "$processes")
     rest=$(listed_in .config/slow-tests.txt "$all")
     rest+=" $(grep -v -x -F "$basic" <<<"$processes")"
     [ "$suite" = rest ] || can_run_portable || rest+=" $(sed -n /::portable::/p <<<"$all")"
+    if uses_nextest; then
+        # nextest ignores `--exact --skip` here.
+        filterset="test(/^($(xargs <<<"$rest" | tr ' ' '|'))$/)"
+        [ "$suite" = rest ] || filterset="not $filterset"
+        arguments=(--filterset "$filterset" "${arguments[@]}")
+        return
+    fi
     arguments+=(--exact)
     for name in $rest; do
         if [ "$suite" = rest ]; then arguments+=("$name"); else arguments+=(--skip "$name"); fi
@@ -78,7 +87,7 @@ if [ "$suite" = quick ]; then
     arguments+=(--skip policy::tests::balancing --skip the_search_agrees_with_brute_force)
     PROPTEST_CASES=${PROPTEST_CASES:-32} cargo_test --quiet --lib
     scripts/cargo.sh test --workspace --quiet --test main golden::
-elif [ "${NEXTEST:-1}" != 0 ] && cargo nextest --version >/dev/null 2>&1; then
+elif uses_nextest; then
     filter=()
     [ "$suite" != processes ] || filter=(--filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))')
     # Process tests mostly wait, so more tests run at once than there are cores.

@@ -27,19 +27,21 @@ def run_suite(arguments: str, basic: str = "starts", slow: str = "sweep::*") -> 
     Path(".config").mkdir()
     Path(".config/basic-process-tests.txt").write_text(f"# A comment.\n\n{basic}\n")
     Path(".config/slow-tests.txt").write_text(slow)
-    command = f"SCATTER_RUN_ALL=1 scripts/test.sh {arguments}"
+    Path("cargo").symlink_to("scripts/cargo.sh")
+    command = f"PATH=$PWD:$PATH SCATTER_RUN_ALL=1 scripts/test.sh {arguments}"
     return subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.parametrize("nextest", ["0", "1"])
 @pytest.mark.parametrize(
-    ("arguments", "ending"),
+    ("nextest", "arguments", "ending"),
     [
-        ("basic", " -- --exact --skip sweep::one --skip sweep::two --skip starts_again"),
-        ("rest", " -- --exact sweep::one sweep::two starts_again"),
-        ("rest -j 2", " -j 2 -- --exact sweep::one sweep::two starts_again"),
-        ("basic sweep", " sweep --"),
-        ("all", " --"),
+        ("0", "basic", " -- --exact --skip sweep::one --skip sweep::two --skip starts_again"),
+        ("0", "rest -j 2", " -j 2 -- --exact sweep::one sweep::two starts_again"),
+        ("0", "basic sweep", " sweep --"),
+        ("1", "basic", "--workspace --filterset not test(/^(sweep::one|sweep::two|starts_again)$/) --"),
+        ("1", "rest", "--workspace --filterset test(/^(sweep::one|sweep::two|starts_again)$/) --"),
+        ("1", "basic sweep", "--workspace sweep --"),
+        ("1", "all", "--workspace --"),
     ],
 )
 def test_suites_divide_the_tests(arguments: str, ending: str, nextest: str, monkeypatch: pytest.MonkeyPatch) -> None:
