@@ -11,6 +11,8 @@ const MAX_SKIPPED: u64 = 512;
 const CHECK_BYTES: usize = 32 << 10;
 /// The size of one read from an SST file when reading ahead. A scan has one such buffer per open file.
 const READAHEAD_BYTES: usize = 256 << 10;
+/// A value of this size starts no read-ahead. Its read is large already, and the new seek would read every file again.
+const LARGE_VALUE_BYTES: usize = READAHEAD_BYTES / 4;
 
 impl RocksView {
     /// Visits the pairs with `start <= key < end`. Returns the key at which the visitor stopped, or else `end`.
@@ -39,7 +41,7 @@ impl RocksView {
                 next.push(0);
                 gap_end = None;
                 bytes += key.len() + value.len();
-                if readahead == 0 && bytes >= CHECK_BYTES {
+                if readahead == 0 && bytes >= CHECK_BYTES && value.len() < LARGE_VALUE_BYTES {
                     bytes = 0;
                     let waited = timer.waited();
                     if !waited.is_zero() {
