@@ -4,6 +4,7 @@ use bytes::Bytes;
 use scatter_core::applier::Applier;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, CommandOutcome, Condition, Operation, Outcome, Write};
+use scatter_core::durable::RecoveredReplica;
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{
@@ -162,8 +163,8 @@ fn an_expiry_is_skipped_unless_it_is_replayed() {
 }
 
 #[test]
-fn a_new_member_gets_no_state_that_a_replay_could_change() {
-    let (store, mut applier) = intact(&[Role::Voter]);
+fn a_new_member_gets_no_state_before_its_addition() {
+    let (_, mut applier) = intact(&[Role::Voter]);
     let sends = |applier: &mut Applier<MapStore>| {
         let to = ReplicaName { group: GROUP, node: NodeId(2), incarnation: Incarnation(2) };
         let task = ApplierTask::ReadSnapshot { group: GROUP, to, snapshot: 0, cursor: None, bytes: 1 << 20 };
@@ -175,8 +176,26 @@ fn a_new_member_gets_no_state_that_a_replay_could_change() {
     let entries = vec![(applier.state(GROUP).unwrap().applied.next(), addition(&applier, Role::Learner))];
     applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
     assert!(sends(&mut applier));
-    store.crash(0);
-    assert_eq!(value(&open(&store), "lost"), Ok("new".into()));
+}
+
+#[test]
+fn a_replay_halts_at_a_put_that_a_new_member_may_have() {
+    let (_, mut applier) = damaged(&[Role::Voter]);
+    let applied = applier.state(GROUP).unwrap().applied;
+    let logged = [entry(&put("lost", "new")), addition(&applier, Role::Learner)];
+    let entries = Vec::from_iter((applied.0 + 1..).map(Slot).zip(logged));
+    let replica = RecoveredReplica {
+        replica: applier.machine(GROUP).unwrap().name(),
+        inviter: None,
+        hard_state: Default::default(),
+        truncated: applied,
+        entries: entries.iter().map(|(slot, entry)| (*slot, Default::default(), entry.clone())).collect(),
+        omitted_through: Slot(0),
+        omitted_bytes: 0,
+    };
+    applier.prepare_replay(&[replica]);
+    applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
+    assert!(applier.is_quarantined(GROUP) && applier.state(GROUP).unwrap().applied == applied);
 }
 
 #[test]

@@ -195,7 +195,7 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     let replicas = recovered.replicas.iter().map(|replica| replica.replica.group).collect();
     // No per-group key cache: the store's key index serves all groups within one memory limit.
     let limits = Limits { recent_keys: 0, ..Limits::default() };
-    let applier = Applier::open(store.clone(), limits, &replicas, nonce, config.snapshot_timeout)?;
+    let mut applier = Applier::open(store.clone(), limits, &replicas, nonce, config.snapshot_timeout)?;
     // Reclaim the disk space of data that was dropped before the last shutdown. Find the unused parts of the store's
     // key space before any new tablet is allocated, or the new tablet could be mistaken for one of them.
     store.reclaim_later(unused_spans(&store)?);
@@ -226,6 +226,7 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
             }
         }
     }
+    applier.prepare_replay(&recovered.replicas);
     let is_revived = directory.join(REVIVED_MARKER).exists();
     if let Some(record) = &mut recovered.node {
         record.given_up &= !is_revived;

@@ -13,7 +13,7 @@ use crate::group::{StateMachine, touches};
 use crate::input::Input;
 use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
-use crate::types::{ConfigurationVersion, GroupId, ReplicaName};
+use crate::types::{ConfigurationVersion, GroupId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Each set holds only groups that have a state machine.
@@ -29,8 +29,8 @@ pub(super) struct Quarantines {
     pub(super) failed: Option<GroupId>,
     /// True if a [sole member](super::sole_member) has skipped an entry since the last flush.
     pub(super) has_unflushed_skip: bool,
-    /// True if a group that may have grown could still replay entries as a sole member.
-    pub(super) has_unflushed_growth: bool,
+    /// The [`Limits::exact_through`](crate::group::Limits::exact_through) of each group that had a log at startup.
+    pub(super) exact_through: BTreeMap<GroupId, Slot>,
     /// The configuration in which each group has last listed expired keys. Only a leader without a backlog of other
     /// ballots lists them, so a sole member has itself proposed all later entries of that configuration.
     pub(super) expiring: BTreeMap<GroupId, ConfigurationVersion>,

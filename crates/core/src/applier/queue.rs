@@ -3,7 +3,6 @@
 
 use super::Applier;
 use super::output::{AppliedEntry, ApplyOutput, RequestOutcome, report};
-use super::sole_member::may_grow_from_one;
 use crate::command::{CommandOutcome, Outcome};
 use crate::effects::Apply;
 use crate::entry::Entry;
@@ -157,7 +156,7 @@ impl<S: Store> Applier<S> {
                 let cut = run.iter().position(|(_, entry)| entry.cut_command().is_some());
                 machine.set_recent_keys(recent_keys);
                 let run = cut.or_bug(Bug::ViewAfterLaterEntries, || None).map_or(run, |at| &run[..=at]);
-                self.quarantines.has_unflushed_growth |= may_grow_from_one(machine.state(), run);
+                machine.set_exact_through(self.quarantines.exact_through.get(&group).copied().unwrap_or_default());
                 match machine.apply(run) {
                     Err(StoreError::Damaged) if machine.state().has_one_member() => {
                         let entries = run.iter().map(|it| (it.clone(), queue.waiting.contains_key(&it.0))).collect();

@@ -5,33 +5,43 @@
 //! replica.
 //!
 //! A replayed put or delete is left out, so a replay can differ from the first run. A new member therefore gets only a
-//! state that includes all entries of the sole member, and only once these entries can no longer be replayed.
+//! state that includes all entries of the sole member, and a replay of these entries then halts at the damage.
 
 use super::{Applier, ApplyOutput};
 use crate::codec::Decode;
+use crate::durable::RecoveredReplica;
 use crate::entry::{Entry, EntryKind};
-use crate::group::{Configuration, GroupState};
+use crate::group::Configuration;
 use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, ReplicaName, Slot};
 use bytes::Bytes;
-
-/// Returns true if `entries` change the members, and the group has one member before or among them.
-pub(super) fn may_grow_from_one(state: &GroupState, entries: &[(Slot, Entry)]) -> bool {
-    let leaves_one = |entry: &Entry| Configuration::from_all(entry.body.clone()).is_ok_and(|it| it.members.len() == 1);
-    let mut changes = entries.iter().filter(|(_, entry)| entry.kind == EntryKind::Configuration);
-    changes.any(|(_, entry)| state.has_one_member() || leaves_one(entry))
-}
+use std::collections::BTreeMap;
 
 impl<S: Store> Applier<S> {
-    /// Makes the entries of former sole members durable. Returns false if the snapshot for `to` must wait.
-    pub(super) fn prepare_growth(&mut self, group: GroupId, to: ReplicaName) -> bool {
-        if self.state(group).is_some_and(|it| it.has_one_member() && to.incarnation.0 > it.configuration.version.0) {
-            return false;
+    /// Finds the logged entries whose results a new member may have copied. The I/O layer calls this at startup.
+    pub fn prepare_replay(&mut self, replicas: &[RecoveredReplica]) {
+        let (mut last_changes, mut has_grown) = (BTreeMap::new(), false);
+        for RecoveredReplica { replica, entries, .. } in replicas {
+            let applied = self.state(replica.group).map(|state| state.applied).unwrap_or_default();
+            for (slot, _, entry) in entries.iter().filter(|(slot, ..)| *slot > applied) {
+                let grows = entry.kind == EntryKind::Configuration
+                    && Configuration::from_all(entry.body.clone()).is_ok_and(|next| next.members.len() > 1);
+                has_grown |= grows;
+                // A range change passes lanes and counters to another group, which may be the one that has grown.
+                if grows || entry.kind.moves_positions() {
+                    last_changes.insert(replica.group, *slot);
+                }
+            }
         }
-        // The receiver repeats its request, and the periodic flush reports the error.
-        self.quarantines.has_unflushed_growth = self.quarantines.has_unflushed_growth && self.store.flush().is_err();
-        !self.quarantines.has_unflushed_growth
+        if has_grown {
+            self.quarantines.exact_through = last_changes;
+        }
+    }
+
+    /// Returns true if a sole member has yet to apply the entry that adds `to`.
+    pub(super) fn awaits_growth(&self, group: GroupId, to: ReplicaName) -> bool {
+        self.state(group).is_some_and(|it| it.has_one_member() && to.incarnation.0 > it.configuration.version.0)
     }
 
     /// Applies the next queued entries one by one, after their batch has met a lost record. Each entry comes with a

@@ -154,11 +154,8 @@ impl<S: Store> Applier<S> {
     /// Returns the ID of the snapshot to read, and pins a new snapshot if `snapshot` is zero. Returns zero if too many
     /// snapshots are pinned, or if the replica's data is in doubt; the receiver then retries later.
     fn pinned(&mut self, group: GroupId, to: ReplicaName, snapshot: u64, now: Instant) -> u64 {
-        if snapshot == 0 && !self.prepare_growth(group, to) {
-            return 0;
-        }
         match self.machines.get(&group).filter(|_| snapshot == 0) {
-            _ if self.is_diverged(group) || self.is_damaged(group) => 0,
+            _ if self.is_diverged(group) || self.is_damaged(group) || self.awaits_growth(group, to) => 0,
             Some(_) if let Some(number) = self.sources.unstarted(to, now) => number,
             Some(machine) if self.sources.admits(to, now) => self.sources.pin((group, to), machine.snapshot(), now),
             Some(_) => 0,

@@ -213,10 +213,11 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Executes an operation. [`Self::owns`] must have just returned true for it.
     pub(super) fn execute(&mut self, operation: &Operation, version: Version) -> Result<Outcome, StoreError> {
         let is_single = !matches!(operation, Operation::Batch { .. });
+        let is_alone = self.state.has_one_member() && self.state.applied >= self.limits.exact_through;
         match self.try_execute(operation, version) {
             // The write concerns only a key that nobody can read, and takes one version whatever its result. A sole
             // member can therefore leave it out, even if it was acknowledged before a restart. Its watches are reset.
-            Err(StoreError::Damaged) if is_single && self.state.has_one_member() => {
+            Err(StoreError::Damaged) if is_single && is_alone => {
                 self.scratch.skipped_writes.extend(operation.keys().iter().map(|key| (key.position(), version)));
                 Ok(Outcome::Unknown)
             }

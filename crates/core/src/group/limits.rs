@@ -2,6 +2,7 @@
 
 use crate::session::{MAX_BINDING_BYTES, MAX_BINDINGS, MAX_SESSIONS};
 use crate::types::FeatureLevel;
+use crate::types::Slot;
 
 /// The limits on a group's deduplication state and caches. Unless marked as local, a limit affects the replicated state
 /// and must be equal on all replicas. Only tests and the simulator change the defaults.
@@ -51,6 +52,9 @@ pub struct Limits {
     pub recent_keys: usize,
     /// The buffer sizes for an incoming snapshot. These limits are local: they may differ between replicas.
     pub snapshot_buffer: BufferLimits,
+    /// A sole member leaves out no write up to this slot, because a later member may have its result. The value is
+    /// local to the replica.
+    pub exact_through: Slot,
 }
 
 /// The number of recently written keys that all replicas of a node cache together, which takes about 30 MiB.
@@ -87,6 +91,7 @@ impl Default for Limits {
             min_pruned_bindings: 32,
             lane_log_slack: 4096,
             recent_keys: 1 << 14,
+            exact_through: Slot(0),
             snapshot_buffer: BufferLimits { max_bytes: 8 << 20, min_load_bytes: 1 << 20 },
         }
     }

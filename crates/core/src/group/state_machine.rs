@@ -180,6 +180,11 @@ impl<S: Store> StateMachine<S> {
         self.limits.recent_keys = keys;
     }
 
+    /// Sets [`Limits::exact_through`].
+    pub(crate) fn set_exact_through(&mut self, slot: Slot) {
+        self.limits.exact_through = slot;
+    }
+
     /// Replaces the limits. All replicas must switch to the same limits at the same slot.
     #[must_use]
     pub fn with_limits(mut self, limits: Limits) -> Self {

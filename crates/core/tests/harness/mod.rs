@@ -210,7 +210,7 @@ impl Cluster {
         let host = self.host(letter);
         assert!(host.process.is_none(), "{letter} is already running");
         let replicas = host.disk.recovered().replicas.iter().map(|replica| replica.replica.group).collect();
-        let applier =
+        let mut applier =
             Applier::open(host.store.clone(), Limits::default(), &replicas, boot_number, host.config.snapshot_timeout)
                 .unwrap();
         let boot = Boot { fresh_id: id(letter), nonce: boot_number, seed: boot_number, origin: host.origin.clone() };
@@ -223,6 +223,7 @@ impl Cluster {
                 replica.load_entries(entries, state.applied, &mut budget);
             }
         }
+        applier.prepare_replay(&recovered.replicas);
         let recovered = Node::recover(host.config.clone(), boot, recovered, machines, now);
         let (mut node, effects) = match recovered {
             Ok(recovered) => recovered,

@@ -59,6 +59,7 @@ impl World {
                 replica.load_entries(entries, *applied, &mut budget);
             }
         }
+        applier.prepare_replay(&recovered.replicas);
         let clocks = self.hosts[host].clock.now(now);
         let (mut node, effects) = match Node::recover(self.config(host), boot, recovered, reports, clocks) {
             Ok(started) => started,
