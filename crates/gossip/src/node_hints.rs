@@ -72,3 +72,57 @@ fn hint(node: &Node, capacity: u64, aliases: &BTreeMap<HostId, HostId>) -> NodeH
         reported_at,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hint::{LoadReport, VersionedProfile};
+    use crate::wire::{Part, parts};
+    use crate::{Identity, Profile, Settings};
+
+    const NOW: Instant = Instant(1);
+    const PEER: NodeId = NodeId(2);
+
+    fn engine() -> Gossip {
+        let settings = Settings { host: Some(HostId(7)), ..Settings::default() };
+        Gossip::new(Identity::new(NodeId(1), 1, "a:1"), Profile::default(), settings, 1, NOW).expect("valid settings")
+    }
+
+    fn observe_peer(gossip: &mut Gossip, boot: u64) -> Identity {
+        let peer = Identity::new(PEER, boot, "b:1");
+        gossip.nodes.observe(&peer, 0, State::Alive, NOW, Duration::ZERO);
+        peer
+    }
+
+    fn learn_profile(gossip: &mut Gossip, boot: u64) {
+        let profile = Profile { flags: Flags::HOSTS, ..Profile::default() };
+        assert!(gossip.nodes.learn_profile(PEER, &VersionedProfile { boot, revision: 1, profile }));
+    }
+
+    #[test]
+    fn a_load_counts_only_with_the_zone() {
+        let (mut gossip, load) = (engine(), Load { free_disk_bytes: 9, ..Load::default() });
+        observe_peer(&mut gossip, 1);
+        gossip.nodes.learn_load(LoadReport { node: PEER, boot: 1, revision: 1, load }, NOW);
+        assert_eq!(gossip.node_hints(1)[1].free_disk_bytes, 0);
+        learn_profile(&mut gossip, 1);
+        assert_eq!(gossip.node_hints(1)[1].free_disk_bytes, 9);
+    }
+
+    #[test]
+    fn a_restarted_peer_gets_no_load_without_the_host() {
+        let mut gossip = engine();
+        gossip.set_load(NOW, Load::default());
+        let reports = |gossip: &mut Gossip, peer: &Identity| {
+            gossip.open_exchange(NOW, peer);
+            let sent = gossip.outgoing().flat_map(|datagram| parts(datagram.bytes).unwrap());
+            sent.filter(|part| matches!(part, Part::Load(_) | Part::Host(_))).count()
+        };
+        for boot in [1, 2] {
+            let peer = observe_peer(&mut gossip, boot);
+            assert_eq!(reports(&mut gossip, &peer), 0);
+            learn_profile(&mut gossip, boot);
+            assert_eq!(reports(&mut gossip, &peer), 2);
+        }
+    }
+}
