@@ -232,6 +232,9 @@ impl World {
     /// gate to publish its applied slot to readers.
     pub(super) fn attach_read_gates(&mut self, host: usize) {
         let Some(process) = &mut self.hosts[host].process else { return };
+        if process.node.groups().eq(process.attached.iter().copied()) {
+            return;
+        }
         let groups: BTreeSet<GroupId> = process.node.groups().collect();
         let new: Vec<Work> = groups
             .difference(&process.attached)
