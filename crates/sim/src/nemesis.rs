@@ -58,7 +58,8 @@ pub struct Nemesis {
     /// The distinct step faults injected so far.
     pub step_faults: Vec<steps::StepFault>,
     /// The nodes whose disk was rolled back.
-    rolled_back: BTreeSet<NodeId>,
+    /// Each comes with the groups on its restored disk.
+    rolled_back: BTreeMap<NodeId, Vec<GroupId>>,
     /// The boot nonces of the processes that run on a rolled-back disk.
     rolled_back_nonces: BTreeSet<u64>,
     /// The hosts whose bootstrap settings differ from the plan.
@@ -141,7 +142,7 @@ impl Nemesis {
             armed: None,
             step_faults: Vec::new(),
             boots: BTreeMap::new(),
-            rolled_back: BTreeSet::new(),
+            rolled_back: BTreeMap::new(),
             rolled_back_nonces: BTreeSet::new(),
             origins: BTreeMap::new(),
             has_slow_probes: false,
@@ -176,7 +177,7 @@ impl Nemesis {
 
     /// Records the start of a process.
     pub fn started(&mut self, node: NodeId, boot: u64, nonce: u64) {
-        if self.rolled_back.contains(&node) {
+        if self.rolled_back.contains_key(&node) {
             self.rolled_back_nonces.insert(nonce);
         }
         let newest = self.boots.entry(node).or_insert((boot, nonce));

@@ -384,7 +384,10 @@ impl World {
     fn check_not_rolled_back(&mut self, host: usize, hello: &Hello, had_seen: bool) -> CheckResult {
         let process = self.hosts[host].process.as_ref();
         let forgetful = process.is_some_and(|process| self.nemesis.is_rolled_back(process.node.hello(None).nonce));
-        let forged = had_seen && !forgetful && self.nemesis.is_rolled_back(hello.nonce);
+        // A node that a group needs resumes openly, as a restored node.
+        let has_resumed = hello.account.as_ref().is_some_and(|it| it.progress.is_restored || it.restored_in > 0)
+            && self.may_seem_needed(hello.from);
+        let forged = had_seen && !forgetful && !has_resumed && self.nemesis.is_rolled_back(hello.nonce);
         require(17, !forged, || format!("host {host} accepts {hello:?} from a rolled-back disk"))
     }
 

@@ -107,6 +107,13 @@ impl World {
         known.any(|(_, configuration)| voters(configuration) == [node])
     }
 
+    /// Returns true if a rolled-back node may remember a configuration whose intact voters are no majority.
+    pub(crate) fn may_seem_needed(&self, node: NodeId) -> bool {
+        let groups = self.nemesis.rolled_back.get(&node).into_iter().flatten();
+        let mut sets = groups.flat_map(|group| self.observer.configurations(*group)).map(|(_, known)| voters(known));
+        sets.any(|set| set.contains(&node) && !self.has_majority_without(&set, Some(node)))
+    }
+
     /// Records the voter set in an `Align` message. With this message, one group asks another to move to the same nodes
     /// before a range transfer.
     pub(crate) fn note_aligned(&mut self, input: &Input) {

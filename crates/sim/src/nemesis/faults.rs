@@ -275,7 +275,7 @@ impl World {
         let missed = newest.saturating_sub(copy.node().map_or(0, |record| record.boot));
         self.hosts[host].disk = Disk::restore(&copy);
         self.observer.mark_disk_lost(node);
-        self.nemesis.rolled_back.insert(node);
+        self.nemesis.rolled_back.insert(node, copy.groups().collect());
         self.nemesis.replaced.push((host, node));
         self.note([21, host as u64, node.0], || format!("the disk of host {host}, node {node}, is rolled back"));
         let up = self.now + self.random_duration(MILLISECOND, SECOND);
