@@ -9,6 +9,7 @@ use crate::error::Reason;
 use crate::limits::InFlightPermit;
 use crate::watch::{WatchFailure, WatchSpec};
 use futures::StreamExt as _;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use scatter_protocol::admission::{Demand, Priority};
@@ -34,6 +35,9 @@ const REPORT_GRACE: Duration = Duration::from_millis(10);
 /// The delay after a read with an inexact index. A long poll on such an index returns at once, so its caller would
 /// spin.
 const INEXACT_DELAY: Duration = Duration::from_millis(100);
+
+/// The time for resuming the groups of an abandoned read. Their pauses have expired by then.
+const RESUME_TIMEOUT: Duration = Duration::from_millis(400);
 
 type ReadResult = Result<Arc<Snapshot>, RangeError>;
 
@@ -97,22 +101,24 @@ async fn serve(client: Client, subject: Subject) {
             };
             (std::mem::take(&mut queue.result), queue.deadline, Arc::clone(&queue.is_contended))
         };
-        let read = RangeRead::new(subject.0.clone(), subject.1, rand::random(), |at| {
+        let mut read = RangeRead::new(subject.0.clone(), subject.1, rand::random(), |at| {
             client.shared.cache.view().owner(at).map(|route| route.range.end.clone())
         });
         let result = tokio::select! {
-            result = run(&client, read, deadline, &is_contended) => result,
-            () = callers.closed() => continue,
+            result = run(&client, &mut read, deadline, &is_contended) => result,
+            () = callers.closed() => Err(TIMED_OUT),
         };
         let is_inexact = result.as_ref().is_ok_and(|snapshot| !snapshot.is_index_exact);
         drop(callers.send(Some(result)));
+        let (resumes, deadline) = (read.abandon(), Instant::now() + RESUME_TIMEOUT);
+        join_all(resumes.iter().map(|resume| client.shared.send_cut_command(resume, deadline))).await;
         if is_inexact {
             tokio::time::sleep(INEXACT_DELAY).await;
         }
     }
 }
 
-async fn run(client: &Client, mut read: RangeRead, deadline: Instant, is_contended: &AtomicBool) -> ReadResult {
+async fn run(client: &Client, read: &mut RangeRead, deadline: Instant, is_contended: &AtomicBool) -> ReadResult {
     let (shared, mut demand, mut calls) = (&client.shared, Demand::READ, FuturesUnordered::new());
     let reserve = |bytes| shared.range_reads.memory.try_acquire_many(bytes as u32).map_err(|_| shared.shed_range());
     let mut memory = reserve(0)?;
@@ -176,6 +182,8 @@ async fn send_poll(
 
 async fn send_command(client: &Client, command: &CutCommand, deadline: Instant) -> Result<RangeReply, RangeError> {
     let is_raise = matches!(command.action, CutAction::RaiseRevision { .. });
+    // A mark outlasts its callers, so that `serve` abandons it. A `Pause` that timed out would get no `Resume`.
+    let deadline = if is_raise { deadline } else { deadline + RESUME_TIMEOUT };
     match client.shared.send_cut_command(command, deadline).await {
         Ok(CutOutcome::Unsupported) if is_raise => Err(RangeError::Unsupported),
         Err(reason) if is_raise && reason != Reason::DiskFull => Err(RangeError::Failed { reason }),

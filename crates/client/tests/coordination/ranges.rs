@@ -7,6 +7,7 @@ use scatter_client::Reason;
 use scatter_client::range::RangeError;
 use scatter_client::txn::{Op, Txn};
 use scatter_protocol::codec::Decode as _;
+use scatter_protocol::cut::CutAction;
 use scatter_protocol::txn::{TxnCommand, TxnOutcome, TxnRequest};
 use scatter_protocol::watch::Query;
 use scatter_wire::{ClientBody, Refusal};
@@ -114,4 +115,29 @@ async fn snapshot_falls_back_to_the_queries_of_wire_version_8() {
     });
     assert_eq!(client.snapshot(&prefix(), false, None).await.unwrap().rows.len(), 1);
     assert!(node.take_count(|body| body.since() > 8) > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_resumes_its_groups_after_a_cancellation_or_a_timeout() {
+    for (timeout, result) in [(HOUR, None), (Duration::from_millis(300), Some(Err(RangeError::Contended)))] {
+        let (node, client) = start().await;
+        node.split(key("k/1").position());
+        // The unresolved transaction makes the read take a mark.
+        node.inject(|_, body| {
+            let resolves = matches!(node::txn_command(body), Some(TxnCommand::Resolve { .. }));
+            (resolves || matches!(body, ClientBody::Cut { .. })).then_some(Fault::Hang)
+        });
+        client.commit(Txn::new().then([Op::put(&key("k/0"), "a"), Op::put(&key("k/1"), "a")])).await.unwrap();
+        assert_eq!(within(1, client.snapshot(&prefix(), false, Some(timeout))).await, result);
+        pass(1).await;
+        let mut paused = std::collections::BTreeMap::new();
+        for body in &node.state().requests {
+            if let ClientBody::Cut { command } = body
+                && let CutAction::Pause { reader, .. } | CutAction::Resume { reader, .. } = command.action
+            {
+                paused.insert((command.at.clone(), reader), matches!(command.action, CutAction::Pause { .. }));
+            }
+        }
+        assert_eq!(Vec::from_iter(paused.into_values()), [false; 2]);
+    }
 }

@@ -149,7 +149,7 @@ fn readers_that_never_resume_starve_neither_writers_nor_cuts() {
         assert!(delay <= 400 + ROUND_MS, "{delay} ms");
         (paused_ms, total_ms) = (paused_ms + delay, total_ms + delay + ROUND_MS);
     }
-    assert!((3_000..5_000).contains(&paused_ms), "{paused_ms} ms");
+    assert!((1_000..2_000).contains(&paused_ms), "{paused_ms} ms");
     cluster.execute(CutAction::Probe { id: id(1) }).unwrap();
     cluster.submit(pause(1));
     let mark = cluster.hold(id(1), 2_000);

@@ -76,6 +76,12 @@ impl Mark {
         calls
     }
 
+    /// Returns a `Resume` for every `Pause`, including those without a reply. It raises no revision.
+    pub(super) fn abandon(self) -> Vec<CutCommand> {
+        let action = CutAction::Resume { reader: self.reader, to: Version(0) };
+        self.pauses.into_iter().map(|(at, _)| CutCommand { at, action: action.clone() }).collect()
+    }
+
     pub(super) fn on_reply(&mut self, token: usize, reply: RangeReply) {
         let is_valid = match reply {
             RangeReply::Applied(CutOutcome::Paused { mark, anchors }) => self.on_paused(token, mark, anchors),

@@ -194,6 +194,13 @@ impl RangeRead {
         Ok(None)
     }
 
+    /// Ends the read. Returns the commands that resume the groups that it may have left paused. Their outcomes do not
+    /// matter.
+    #[must_use]
+    pub fn abandon(self) -> Vec<CutCommand> {
+        if let Phase::Marking(mark) = self.phase { mark.abandon() } else { Vec::new() }
+    }
+
     fn begin_round(&mut self, phase: Phase, takes_part: impl Fn(&Stripe) -> bool) {
         self.phase = phase;
         for at in 0..self.stripes.len() {

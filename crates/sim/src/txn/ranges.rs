@@ -29,6 +29,9 @@ const CLIENTS_PER_RANGE: usize = 2;
 /// The time after which a call is given up and repeated.
 const CALL_TIMEOUT: Time = 3 * SECOND;
 
+/// The token of the calls of an abandoned read, whose results are ignored.
+const ABANDONED: usize = usize::MAX;
+
 #[derive(Debug)]
 struct Reading {
     read: RangeRead,
@@ -104,7 +107,11 @@ impl World {
         self.note([58, client as u64, 0], || format!("RangeClient({client}) starts {task:?}"));
         self.txn.calls.retain(|_, call| call.sender != Sender::RangeClient(client));
         self.txn.ranges.clients[client].was_outdated = self.is_outdated(&self.txn.ranges.clients[client]);
-        self.txn.ranges.clients[client].task = task;
+        if let Task::Read(reading) = std::mem::replace(&mut self.txn.ranges.clients[client].task, task) {
+            for resume in reading.read.abandon() {
+                self.send_range_call(client, RangeCall { token: ABANDONED, request: RangeRequest::Command(resume) });
+            }
+        }
     }
 
     fn read_range(&mut self, client: usize) {
@@ -140,6 +147,9 @@ impl World {
         token: usize,
         response: Option<Response>,
     ) -> CheckResult {
+        if token == ABANDONED {
+            return Ok(());
+        }
         let Task::Read(mut reading) = std::mem::take(&mut self.txn.ranges.clients[client].task) else { return Ok(()) };
         let request = reading.requests.remove(&token).expect("each call ends once");
         let action = if let RangeRequest::Command(command) = &request { Some(&command.action) } else { None };

@@ -2,6 +2,9 @@
 //!
 //! The reader detects every write between its two commands, so a pause may end at any time or never begin. Pauses have
 //! their own budget and wait for the holds of cuts, so readers cannot prevent a backup.
+//!
+//! A read needs all of its groups paused at once. Leaders that have used up their budget therefore pause in common
+//! *windows* of the wall clock. `docs/internals/range-reads.md` gives the rules.
 
 use super::{COMMAND_OVERHEAD, Leader, Leading};
 use crate::codec::Decode as _;
@@ -15,13 +18,49 @@ use std::time::Duration;
 const MAX_PAUSE: Duration = Duration::from_millis(400);
 
 /// In the long run, readers pause a leader for at most `1 / PAUSE_SHARE` of its time.
-const PAUSE_SHARE: u32 = 3;
+const PAUSE_SHARE: u32 = 10;
 
-/// The pause time by which a leader may exceed its share and still begin a pause at any time.
+/// The debt up to which a pause may begin at any time. A leader's *debt* is its pause time beyond its share.
 const PAUSE_BURST: Duration = Duration::from_millis(200);
 
-/// The maximum number of readers that share a pause.
+/// The debt up to which a leader uses every window.
+const HIGH_DEBT: Duration = Duration::from_millis(400);
+
+/// The debt beyond which no pause begins. A leader reaches it only if its wall clock stands still or jumps.
+const MAX_DEBT: Duration = Duration::from_millis(1_200);
+
+/// The time between the starts of two windows. Release 0.3.0 has the same period, so its windows overlap these.
+const PERIOD_MICROS: u64 = 1_200_000;
+
+/// Beyond [`HIGH_DEBT`], a leader uses one window in this many periods.
+const SLOW_PERIODS: u64 = 3;
+
+/// The length of a window. A high debt cannot grow, even if readers fill the windows.
+const WINDOW_MICROS: u64 = SLOW_PERIODS * PERIOD_MICROS / PAUSE_SHARE as u64;
+
+/// The maximum number of readers that share a pause, and that a leader remembers for each period.
 const MAX_READERS: usize = 1_024;
+
+/// The readers that have asked for a pause in the current period and the previous one.
+#[derive(Default, Debug)]
+struct Requests {
+    period: u64,
+    current: BTreeSet<u64>,
+    previous: BTreeSet<u64>,
+}
+
+impl Requests {
+    /// Records a request. Returns true if `reader` may have been waiting since an earlier period.
+    fn record(&mut self, reader: u64, period: u64) -> bool {
+        if period != self.period {
+            (self.period, self.previous) = (period, std::mem::take(&mut self.current));
+        }
+        if self.current.len() < MAX_READERS {
+            self.current.insert(reader);
+        }
+        self.previous.contains(&reader) || self.previous.len() == MAX_READERS
+    }
+}
 
 /// The pauses of one leader.
 #[derive(Default, Debug)]
@@ -32,6 +71,7 @@ pub(super) struct Pauses {
     readers: BTreeSet<u64>,
     /// The time at which the budget is full again. Each pause postpones it by `PAUSE_SHARE` times its length.
     repaid_at: Instant,
+    requests: Requests,
 }
 
 impl Pauses {
@@ -41,26 +81,35 @@ impl Pauses {
         if now < end && !self.readers.is_empty() {
             return Some(end);
         }
-        let repaid_at = self.repaid_at.max(start).after(end.min(now).since(start) * PAUSE_SHARE);
-        *self = Self { repaid_at, ..Self::default() };
+        self.repaid_at = self.repaid_at.max(start).after(end.min(now).since(start) * PAUSE_SHARE);
+        self.current = None;
+        self.readers.clear();
         None
     }
 
     /// Returns true if the leader is now paused for `reader`.
     fn begin(&mut self, reader: u64, now: Now) -> bool {
+        let has_waited = self.requests.record(reader, now.wall.0 / PERIOD_MICROS);
         if self.paused_until(now.instant).is_none() {
-            let mut length = MAX_PAUSE;
-            if self.repaid_at > now.instant.after(PAUSE_BURST * PAUSE_SHARE) {
-                // Leaders without a budget pause at the same times of day, or else their pauses might never overlap.
-                let period = (MAX_PAUSE * PAUSE_SHARE).as_micros() as u64;
-                length = length.saturating_sub(Duration::from_micros(now.wall.0 % period));
-            }
+            let length = self.allowed_length(has_waited, now);
             self.current = (!length.is_zero()).then(|| (now.instant, now.instant.after(length)));
         }
         if self.current.is_some() && self.readers.len() < MAX_READERS {
             self.readers.insert(reader);
         }
         self.readers.contains(&reader)
+    }
+
+    /// Returns the limit of a pause that begins now.
+    fn allowed_length(&self, has_waited: bool, now: Now) -> Duration {
+        let period = match self.repaid_at.since(now.instant) / PAUSE_SHARE {
+            debt if debt <= PAUSE_BURST => return MAX_PAUSE,
+            // Readers in a loop would otherwise fill each window, and the debt would stay high.
+            debt if debt <= HIGH_DEBT && has_waited => PERIOD_MICROS,
+            debt if debt > HIGH_DEBT && debt <= MAX_DEBT => SLOW_PERIODS * PERIOD_MICROS,
+            _ => return Duration::ZERO,
+        };
+        Duration::from_micros(WINDOW_MICROS.saturating_sub(now.wall.0 % period))
     }
 
     /// Returns true if the leader was paused for `reader`.
@@ -113,3 +162,6 @@ pub(super) fn is_due(command: &Bytes, is_paused: bool) -> bool {
 fn decode(command: &Bytes) -> Option<CutCommand> {
     if CutCommand::is_batched(command) { CutCommand::from_all(command.clone()).ok() } else { None }
 }
+
+#[cfg(test)]
+mod tests;

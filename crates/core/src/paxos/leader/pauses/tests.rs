@@ -1,0 +1,75 @@
+//! Readers in a loop take marks at three leaders, whose groups are written whenever they are not paused.
+
+use super::*;
+use crate::time::Wall;
+
+const RUN_MS: u64 = 120_000;
+
+/// The longest delay of a client between two attempts.
+const BACKOFF_MS: u64 = 64;
+
+fn at(ms: u64, wall_ms: u64) -> Now {
+    Now { instant: Instant(ms * 1_000_000), wall: Wall(wall_ms * 1_000) }
+}
+
+#[derive(Default)]
+struct Reader {
+    id: u64,
+    began_ms: u64,
+    next_ms: u64,
+    is_marking: bool,
+}
+
+/// Runs one reader for each round trip time. Neighbouring readers share one of their two leaders. Returns the longest
+/// total pause of a leader, and the longest read.
+fn run(round_trips_ms: &[u64], skew_ms: u64) -> (u64, u64) {
+    let (mut leaders, mut paused_ms, mut longest_ms) = (<[Pauses; 3]>::default(), [0; 3], 0);
+    let count = round_trips_ms.len() as u64;
+    let mut readers = Vec::from_iter((0..count).map(|id| Reader { id, next_ms: id * 7, ..Reader::default() }));
+    for ms in 0..RUN_MS {
+        let now = |leader: usize| at(ms, ms + skew_ms * (leader as u64 % 2));
+        for (index, reader) in readers.iter_mut().enumerate().filter(|(_, reader)| reader.next_ms == ms) {
+            let (round_trip, mut is_marked) = (round_trips_ms[index], reader.is_marking);
+            for leader in [1, index % 2 * 2] {
+                let (pauses, now) = (&mut leaders[leader], now(leader));
+                is_marked &=
+                    if reader.is_marking { pauses.end(reader.id, now.instant) } else { pauses.begin(reader.id, now) };
+            }
+            longest_ms = longest_ms.max(ms - reader.began_ms);
+            if is_marked {
+                (reader.id, reader.began_ms, reader.next_ms) = (reader.id + count, ms, ms + 4 * round_trip);
+            } else {
+                reader.next_ms += if reader.is_marking { 2 * round_trip + BACKOFF_MS } else { round_trip };
+            }
+            reader.is_marking = !reader.is_marking;
+        }
+        for (pauses, total) in leaders.iter_mut().zip(&mut paused_ms) {
+            *total += u64::from(pauses.paused_until(now(0).instant).is_some());
+        }
+    }
+    (paused_ms.into_iter().max().unwrap_or_default(), longest_ms)
+}
+
+#[test]
+fn readers_in_a_loop_get_a_tenth_of_the_time_and_none_starves() {
+    for (round_trips_ms, skew_ms, limit_ms) in [
+        (&[10][..], 0, 1_500),
+        (&[9, 10, 11, 12], 0, 1_500),
+        (&[9, 10, 11, 12], 150, 1_500),
+        (&[10; 100], 20, 4_500),
+        (&[2, 3, 4, 5, 70], 0, 4_500),
+        (&[70], 0, 4_500),
+    ] {
+        let (paused_ms, longest_ms) = run(round_trips_ms, skew_ms);
+        assert!(paused_ms <= RUN_MS / 10 + 1_000, "{round_trips_ms:?} pause for {paused_ms} ms");
+        assert!(longest_ms <= limit_ms, "one of {round_trips_ms:?} waits {longest_ms} ms with a skew of {skew_ms} ms");
+    }
+}
+
+#[test]
+fn budget_and_memory_stay_bounded_if_the_wall_clock_stands_still() {
+    let mut pauses = Pauses::default();
+    let paused_ms = (0..RUN_MS).filter(|ms| pauses.begin(*ms, at(*ms, 0))).count() as u64;
+    assert!(paused_ms <= RUN_MS / 10 + 1_600, "{paused_ms} ms");
+    assert_eq!(pauses.requests.current.len(), MAX_READERS);
+}
