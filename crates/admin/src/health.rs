@@ -40,6 +40,9 @@ struct Node {
     disk: Option<Disk>,
     /// True if the node rejects writes for lack of disk space.
     disk_full: Option<bool>,
+    /// The idempotency records of all replicas. They take disk space, but are not part of a group's size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    idempotency_records: Option<u64>,
     /// The offset of the node's clock from the admin server's clock, with an error bound.
     clock: Option<Clock>,
     /// The node's `policy.min_size`. Admin operations do not shrink a group below this number of voters.
@@ -119,7 +122,7 @@ async fn node_health(
     let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
     let release = status.release();
     let (settings, waiting) = (status.settings(), status.waiting());
-    let failed_checks = status.failed_checks();
+    let (failed_checks, idempotency_records) = (status.failed_checks(), status.idempotency_records());
     let (overdue_checks, feature_level) = (status.overdue_checks(), status.feature_level());
     let NodeStatus { disk, disk_full, min_size, problem, unready, short_timeouts, lifetimes, last_backup, .. } = status;
     let id = node.to_string();
@@ -129,6 +132,7 @@ async fn node_health(
             release,
             disk,
             disk_full,
+            idempotency_records,
             clock,
             min_size,
             settings,

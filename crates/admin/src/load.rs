@@ -54,6 +54,8 @@ pub struct ReplicaLoad {
     load_permille: Option<u32>,
     #[serde(default, deserialize_with = "or_unknown")]
     hot_spot: Option<HotSpot>,
+    #[serde(default, deserialize_with = "or_unknown")]
+    pub(crate) idempotency_records: Option<u64>,
 }
 
 /// A key or partition that receives most of a group's operations.
@@ -131,6 +133,7 @@ pub(crate) fn nodes_schema() -> Value {
     });
     let replica = json!({ "type": "object", "properties": {
         "load_permille": number("The replica's share of the node's load, follower work included. Null if unknown."),
+        "idempotency_records": number("The number of the replica's idempotency records. Null if unknown."),
         "hot_spot": {
             "type": ["object", "null"],
             "description": "Set on the leader if one key or partition receives most of the group's operations.",

@@ -150,6 +150,11 @@ impl NodeStatus {
         self.replicas.iter().filter(|replica| replica.check_overdue).map(|replica| replica.group.clone()).collect()
     }
 
+    /// Returns the number of idempotency records in the node's replicas, if it reports any count.
+    pub(crate) fn idempotency_records(&self) -> Option<u64> {
+        self.replicas.iter().filter_map(|replica| replica.load.idempotency_records).reduce(u64::saturating_add)
+    }
+
     /// Returns the highest feature level of the node's replicas.
     pub(crate) fn feature_level(&self) -> Option<u16> {
         self.replicas.iter().filter_map(|replica| replica.feature_level).max()

@@ -201,6 +201,8 @@ bugs! {
     IdempotencyNotScoped => "idempotency-not-scoped",
     /// A busy group evicts an idempotency record that is less than ten minutes old.
     YoungRecordEvicted => "young-record-evicted",
+    /// The expiry of surplus idempotency records also evicts those within the limit.
+    SurplusUnchecked => "surplus-unchecked",
     /// Write deduplication treats a command with an old sequence number as new, so the command is applied.
     LowerSequenceApplied => "lower-sequence-applied",
     /// An expiry entry deletes a key without checking its version and deadline.

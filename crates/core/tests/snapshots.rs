@@ -113,6 +113,7 @@ fn keys_expire_in_deadline_order() {
             .map(|expiry| match expiry {
                 Expiry::Key { key, .. } | Expiry::Idempotency { key, .. } => key.bytes().clone(),
                 Expiry::Session { id } => id.key().bytes().clone(),
+                Expiry::Surplus => panic!("there is no surplus"),
             })
             .collect()
     };

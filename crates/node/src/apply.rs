@@ -578,7 +578,7 @@ impl Worker {
         let batches = |(index, apply)| split_into_batches(apply).into_iter().map(move |batch| (index, batch));
         for (index, run) in applies.iter().enumerate().flat_map(batches) {
             let begun = Instant::now();
-            let stored = self.applier.state(run.group).map(|state| state.bytes);
+            let stored = self.stored_bytes(run.group);
             let done = self.apply_batch(&run, &applies[index + 1..]);
             self.count_deleted(&run, stored);
             if let Some(stats) = self.stats.get(&run.group) {

@@ -209,6 +209,7 @@ pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>
                 "configuration": status.configuration.as_ref().map(members),
                 "keys": stats.map(|stats| stats.keys.load(Ordering::Relaxed)),
                 "bytes": stats.map(|stats| stats.bytes.load(Ordering::Relaxed)),
+                "idempotency_records": stats.map(|stats| stats.idempotency_records.load(Ordering::Relaxed)),
                 "range": replica.as_ref().map(|replica| range(&replica.range)),
                 "range_version": replica.as_ref().map(|replica| replica.range_version.0),
                 "links": replica.as_ref().map(|replica| links(&replica.links)),

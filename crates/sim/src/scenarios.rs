@@ -24,6 +24,7 @@ mod size_estimate;
 mod slow_replay;
 mod snapshot_queue;
 mod stuck_leader;
+mod surplus;
 mod trio;
 mod undelivered_decision;
 
@@ -238,6 +239,8 @@ pub enum Scenario {
     Deadlines,
     /// Live and dead holders of sessions meet a long outage, quick leader changes and repeated outages.
     SessionOutage,
+    /// A burst leaves too many idempotency records. Then all writes end, the disks fill up, and the leader restarts.
+    Surplus,
 }
 
 impl World {
@@ -330,6 +333,7 @@ impl World {
             Some(Scenario::LateSessionCalls) => self.with_session_keys(Self::delay_session_calls),
             Some(Scenario::Deadlines) => self.with_session_keys(Self::check_deadlines),
             Some(Scenario::SessionOutage) => self.with_session_keys(Self::interrupt_sessions),
+            Some(Scenario::Surplus) => self.with_trio(Self::expire_surplus),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

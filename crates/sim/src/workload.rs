@@ -304,6 +304,11 @@ impl Workload {
         })
     }
 
+    /// Sends no further writes with idempotency keys, and repeats none.
+    pub(crate) fn end_idempotent_writes(&mut self) {
+        self.mix.idempotent = 0;
+    }
+
     /// Returns true if no operation is in progress.
     #[must_use]
     pub fn is_idle(&self) -> bool {

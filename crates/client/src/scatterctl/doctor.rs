@@ -32,6 +32,9 @@ const MAX_LISTED: usize = 5;
 /// A disk is nearly full if less than `1 / LOW_DISK_DIVISOR` of it is free.
 const LOW_DISK_DIVISOR: u64 = 10;
 
+/// A finding about disk space mentions the node's idempotency records from this number, which takes about 24 MB.
+const MANY_IDEMPOTENCY_RECORDS: u64 = 100_000;
+
 /// Clock skew between two nodes is reported if it exceeds this value.
 const MAX_CLOCK_SKEW_MS: i64 = 1000;
 
@@ -244,14 +247,16 @@ fn check_bootstrap(nodes: &[Value], findings: &mut Findings) {
 fn check_disks(nodes: &[Value], findings: &mut Findings) {
     for node in nodes {
         let id = cell(&node["id"]);
+        let records = node["idempotency_records"].as_u64().filter(|count| *count >= MANY_IDEMPOTENCY_RECORDS);
+        let records = records.map(|count| format!(", and holds {count} idempotency records")).unwrap_or_default();
         if node["disk_full"] == true {
-            findings.add("disk_full", format!("the disk of node {id} is full"), None, Some(&id));
+            findings.add("disk_full", format!("the disk of node {id} is full{records}"), None, Some(&id));
             continue;
         }
         let disk = &node["disk"];
         let (Some(all), Some(free)) = (disk["bytes"].as_u64(), disk["available_bytes"].as_u64()) else { continue };
         if free < all / LOW_DISK_DIVISOR {
-            let text = format!("the disk of node {id} has {} of {} free", size(free), size(all));
+            let text = format!("the disk of node {id} has {} of {} free{records}", size(free), size(all));
             findings.add("disk_low", text, None, Some(&id));
         }
     }
@@ -441,6 +446,15 @@ mod tests {
             let (advice, kind, finding) = &findings.by_severity()[0];
             assert_eq!(kind, expected);
             assert!(next(advice, finding).starts_with(beginning), "{}", next(advice, finding));
+        }
+    }
+
+    #[test]
+    fn full_disk_names_many_idempotency_records() {
+        for (records, is_named) in [(json!(null), false), (json!(9), false), (json!(3_000_000), true)] {
+            let mut findings = Findings::default();
+            check_disks(&[json!({ "id": "1", "disk_full": true, "idempotency_records": records })], &mut findings);
+            assert_eq!(paragraphs(&findings.by_severity(), "scatterctl").contains("idempotency"), is_named);
         }
     }
 

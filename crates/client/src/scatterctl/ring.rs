@@ -57,13 +57,14 @@ pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) 
     output.table(&GROUP_HEAD, &group_rows(std::slice::from_ref(&group)))?;
     output.line("")?;
     let replica = |replica: &Value| {
-        ["node", "role", "ballot", "decided", "applied", "range_version"]
+        ["node", "role", "ballot", "decided", "applied", "range_version", "idempotency_records"]
             .iter()
             .map(|name| cell(&replica[name]))
             .collect()
     };
     let rows: Vec<Vec<String>> = list(&group, "replicas").iter().map(replica).collect();
-    output.table(&["replica on", "role", "ballot", "decided", "applied", "range version"], &rows)?;
+    let head = ["replica on", "role", "ballot", "decided", "applied", "range version", "idempotency records"];
+    output.table(&head, &rows)?;
     for problem in list(&group, "problems") {
         output.line(&format!("problem: {}", cell(&problem["text"])))?;
     }

@@ -28,7 +28,7 @@ use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
 use crate::store::{Batch, Store, StoreError, Visit, check_lost};
 use crate::time::LogTime;
-use crate::types::Version;
+use crate::types::{FeatureLevel, Version};
 use crate::watch::DeleteCause;
 use bytes::Bytes;
 
@@ -57,6 +57,10 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Applies an `Expire` entry. Skips an item if it is locked by a transaction, is not due, or has left this group.
     pub(super) fn expire(&mut self, body: Bytes) -> Result<(), StoreError> {
         let Ok(due) = Vec::<Expiry>::from_all(body) else { return Ok(()) };
+        // Release 0.3.0 cannot decode such an entry, and ignores all of it.
+        if self.state.feature_level < FeatureLevel::GROWTH && due.contains(&Expiry::Surplus) {
+            return Ok(());
+        }
         self.expired = true;
         for expiry in due {
             match expiry {
@@ -85,6 +89,7 @@ impl<S: Store> ApplyContext<'_, S> {
                     self.expire_record(&key, method, &idempotency_key, version)?;
                 }
                 Expiry::Session { id } => self.expire_session(id)?,
+                Expiry::Surplus => self.evict_surplus()?,
             }
         }
         Ok(())
@@ -117,6 +122,10 @@ impl<S: Store> StateMachine<S> {
             // No rebuild will restore the index, and sessions must still expire.
             Err(StoreError::Damaged) if self.is_sole_voter() => self.set_next_expiry(None),
             listed => due.extend(listed?),
+        }
+        match self.is_surplus_due(log_time) {
+            Err(StoreError::Damaged) if self.is_sole_voter() => {}
+            is_due => due.extend((is_due? && due.len() < limit).then_some(Expiry::Surplus)),
         }
         Ok(due)
     }

@@ -6,12 +6,15 @@
 //! slot, because the eviction order does not depend on tablets or their clock offsets.
 //!
 //! From feature level 8, a record is not evicted before [`Limits::idempotency_retention_micros`]. A group that has
-//! reached [`Limits::max_retained_idempotency_records`] refuses new idempotency keys instead.
+//! reached [`Limits::max_retained_idempotency_records`] refuses new idempotency keys instead. From level 9, the
+//! [`surplus`] of a burst also expires without further writes.
 //!
 //! [`Limits::idempotency_ttl_micros`]: super::Limits::idempotency_ttl_micros
 //! [`Limits::max_idempotency_records`]: super::Limits::max_idempotency_records
 //! [`Limits::idempotency_retention_micros`]: super::Limits::idempotency_retention_micros
 //! [`Limits::max_retained_idempotency_records`]: super::Limits::max_retained_idempotency_records
+
+mod surplus;
 
 use super::apply::ApplyContext;
 use super::count::non_negative;
@@ -29,6 +32,9 @@ use crate::types::{TabletId, Version};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// The typical stored size of an idempotency record with its index entry.
+pub const IDEMPOTENCY_RECORD_BYTES: u64 = 240;
 
 /// Version byte of a record.
 const FORMAT: u8 = 1;
@@ -374,8 +380,7 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Returns the oldest record, unless it is too young to be evicted (I133).
     fn oldest_evictable(&mut self) -> Result<Option<(Age, Location)>, StoreError> {
         let until = if self.state.has_retention_level().or_bug(Bug::YoungRecordEvicted, || false) {
-            let remaining = self.limits.idempotency_ttl_micros.saturating_sub(self.limits.idempotency_retention_micros);
-            self.state.log_time.after_micros(remaining)
+            self.state.log_time.after_micros(self.limits.evictable_micros())
         } else {
             LogTime(u64::MAX)
         };

@@ -38,13 +38,18 @@ pub fn touches(span: &StoreSpan, pieces: &[Piece]) -> bool {
 #[must_use]
 pub fn needs_lost_record(lost: &[StoreSpan], tablets: &TabletMap, command: &Bytes) -> bool {
     // A new idempotency record evicts the oldest one, which is found in an index.
-    let has_lost_index = |Piece { tablet, .. }: &Piece| {
-        let space = Keyspace::IdempotencyDeadlines;
-        check_lost(lost, &layout::data_key(*tablet, space, &[]), &layout::keyspace_end(*tablet, space), false).is_err()
-    };
     of_command(tablets, command).iter().any(|lookup| {
         check_lost(lost, &lookup.key, &lookup.key, true).is_err()
-            || lookup.key[KEYSPACE_PREFIX - 1] == Keyspace::Idempotency as u8 && tablets.0.iter().any(has_lost_index)
+            || lookup.key[KEYSPACE_PREFIX - 1] == Keyspace::Idempotency as u8
+                && has_lost_idempotency_index(lost, tablets)
+    })
+}
+
+/// Returns true if one of the `lost` spans covers a part of a deadline index of idempotency records.
+pub(super) fn has_lost_idempotency_index(lost: &[StoreSpan], tablets: &TabletMap) -> bool {
+    tablets.0.iter().any(|Piece { tablet, .. }| {
+        let space = Keyspace::IdempotencyDeadlines;
+        check_lost(lost, &layout::data_key(*tablet, space, &[]), &layout::keyspace_end(*tablet, space), false).is_err()
     })
 }
 

@@ -32,6 +32,7 @@ mod value;
 
 pub use count::{Correction, Recount, non_negative};
 pub(crate) use expiry::EXPIRY_GRACE_MICROS;
+pub use idempotency::IDEMPOTENCY_RECORD_BYTES;
 pub use kv::{ValueRead, read, read_served};
 pub(crate) use lanes::newest_lanes;
 pub use limits::{BufferLimits, Limits};

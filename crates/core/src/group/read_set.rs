@@ -112,7 +112,7 @@ impl ReadSet<'_> {
         match expiry {
             Expiry::Key { key, .. } => self.key(&key, false),
             Expiry::Idempotency { key, method, idempotency_key, .. } => self.record(&key, method, &idempotency_key),
-            Expiry::Session { .. } => {}
+            Expiry::Session { .. } | Expiry::Surplus => {}
         }
     }
 

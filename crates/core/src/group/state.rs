@@ -57,12 +57,15 @@ pub enum Expiry {
         /// The session's ID.
         id: SessionId,
     },
+    /// The oldest idempotency records beyond the group's limit. Needs [`FeatureLevel::GROWTH`].
+    Surplus,
 }
 
 codec_enum!(Expiry {
     1 => Key { key, version },
     2 => Idempotency { key, method, idempotency_key, version },
     3 => Session { id },
+    4 => Surplus,
 });
 
 /// A group's replicated state, except for its key-value data and its deduplication table. Replicas at the same slot

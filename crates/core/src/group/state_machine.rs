@@ -230,7 +230,7 @@ impl<S: Store> StateMachine<S> {
     /// Returns a lower bound on the earliest expiry deadline, or `None` if there is no deadline.
     pub fn next_expiry(&self) -> Option<LogTime> {
         let session = self.transactions.sessions().deadlines().next().map(|(deadline, _)| deadline);
-        self.next_expiry.into_iter().chain(session).min()
+        self.next_expiry.into_iter().chain(session).chain(self.next_surplus_expiry()).min()
     }
 
     /// Like [`Self::next_expiry`], but only for the deadline indexes in the store, which do not list sessions.

@@ -88,6 +88,7 @@ impl Model {
             }
             EntrySpec::Expire(wrong) => {
                 let mut due = due;
+                due.extend(wrong.filter(|index| index % 3 == 0).map(|_| Expiry::Surplus));
                 due.extend(wrong.map(|index| Expiry::Key { key: key(index), version: Version(START) }));
                 // Add an expiry for an existing key, even if the key has no TTL or has not reached its deadline.
                 due.extend(wrong.and_then(|index| {

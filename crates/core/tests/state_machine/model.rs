@@ -316,8 +316,9 @@ impl Model {
             | EntryKind::Settle
             | EntryKind::Recover => self.operate_group(entry),
             EntryKind::Expire => {
-                for expiry in Vec::<Expiry>::from_all(entry.body.clone()).unwrap_or_default() {
-                    self.expire(expiry);
+                let due = Vec::<Expiry>::from_all(entry.body.clone()).unwrap_or_default();
+                if self.level >= FeatureLevel::GROWTH.0 || !due.contains(&Expiry::Surplus) {
+                    due.into_iter().for_each(|expiry| self.expire(expiry));
                 }
             }
         }
@@ -325,13 +326,16 @@ impl Model {
     }
 
     fn expire(&mut self, expiry: Expiry) {
+        if expiry == Expiry::Surplus && self.counted {
+            self.evict_records(1_000);
+        }
         let log_time = self.log_time;
         let (Expiry::Key { key: owned, .. } | Expiry::Idempotency { key: owned, .. }) = &expiry else { return };
         if !self.owns(owned) {
             return;
         }
         match expiry {
-            Expiry::Session { .. } => {}
+            Expiry::Session { .. } | Expiry::Surplus => {}
             Expiry::Key { key, version } => {
                 let due = self.keys.get(&key.bytes()[..]).is_some_and(|stored| {
                     let has_passed = |grace| stored.deadline.is_some_and(|it| it.0.saturating_add(grace) <= log_time);
@@ -406,8 +410,12 @@ impl Model {
         let deadline = LogTime(self.log_time + limits().idempotency_ttl_micros);
         self.records.insert(name, (version, deadline, idempotency.digest, outcome.clone()));
         self.record_count = self.record_count.wrapping_add(1);
+        self.evict_records(if self.counted || self.level < FeatureLevel::APPLY_FIXES.0 { 16 } else { 1 });
+        outcome
+    }
+
+    fn evict_records(&mut self, max_evicted: usize) {
         let sealed = self.pending.as_ref().is_some_and(|transfer| transfer.sealed.is_some());
-        let max_evicted = if self.counted || self.level < FeatureLevel::APPLY_FIXES.0 { 16 } else { 1 };
         for _ in 0..if sealed { 0 } else { max_evicted } {
             let shown = if self.record_count > u64::MAX / 2 { 0 } else { self.record_count };
             let evictable = self.records.iter().filter(|(_, record)| !self.is_retained(record));
@@ -417,7 +425,6 @@ impl Model {
             self.records.remove(&oldest);
             self.record_count = self.record_count.wrapping_sub(1);
         }
-        outcome
     }
 
     /// Returns true if the record is too young to be evicted.

@@ -1,5 +1,6 @@
 //! The lifetime and the scope of idempotency records.
 
+use crate::transactions::expiry::expire;
 use crate::transactions::fixtures::{add, commit, each, extended, id, key, plain_put};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use scatter_core::attributes::Lifetime;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, CommandOutcome, Idempotency, Outcome};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::{Limits, SnapshotSink};
+use scatter_core::group::{Expiry, Limits, SnapshotSink};
 use scatter_core::ring::KeyRange;
 use scatter_core::store::map::MapStore;
 use scatter_core::txn::{Action, Commit, Part, TxnCommand, TxnOutcome};
@@ -167,4 +168,74 @@ fn all_puts_share_a_scope_from_level_8() {
     assert!(is_replayed(ring.send(&commit_once(7, 2, with_meta()))));
     let waiting = each(&[9], with_meta()).idempotency("2".into()).unwrap();
     assert!(ring.machine(FIRST).has_idempotency_record(&key(9), &waiting).unwrap());
+}
+
+/// Returns a ring whose first group has `records` records of key 4, and a limit of two.
+fn after_burst(boundaries: &[usize], records: u32, level: FeatureLevel) -> Ring {
+    let mut ring = Ring::with(boundaries, Limits { max_idempotency_records: 2, ..Limits::default() }, level);
+    recount(&mut ring, FIRST);
+    ring.append(FIRST, EntryKind::Commands, &Vec::from_iter((0..records).map(|name| put_once(4, name).to_bytes())));
+    ring
+}
+
+fn recount(ring: &mut Ring, group: GroupId) {
+    let mut recount = ring.machine(group).start_recount();
+    let correction = (0..2).find_map(|_| recount.advance(usize::MAX, usize::MAX).unwrap()).unwrap();
+    ring.append(group, EntryKind::Correct, &correction);
+}
+
+/// Applies an eviction that may not be due, and returns the number of remaining records.
+fn evict(ring: &mut Ring) -> u64 {
+    ring.append(FIRST, EntryKind::Expire, &vec![Expiry::Surplus]);
+    ring.machine(FIRST).idempotency_records()
+}
+
+#[test]
+fn surplus_expires_in_batches_without_further_writes() {
+    let mut ring = after_burst(&[], 1_500, FeatureLevel::GROWTH);
+    let newest = [0, 1].map(|name| ring.apply(FIRST, &put_once(0, name)));
+    let written = ring.state(FIRST).log_time;
+    ring.restart();
+    for (seconds, records, due_after) in [(659, 1_502, 660), (1, 502, 660), (0, 2, 86_400), (3_600, 2, 86_400)] {
+        pass(&mut ring, FIRST, seconds);
+        expire(&mut ring);
+        assert_eq!(ring.machine(FIRST).idempotency_records(), records);
+        assert_eq!(ring.machine(FIRST).next_expiry(), Some(written.after_micros(due_after * 1_000_000)));
+    }
+    assert_eq!([0, 1].map(|name| ring.apply(FIRST, &put_once(0, name))), newest);
+    ring.audit();
+}
+
+#[test]
+fn surplus_stays_while_it_is_young_sealed_or_estimated() {
+    let mut ring = after_burst(&[5], 10, FeatureLevel::GROWTH);
+    pass(&mut ring, FIRST, 659);
+    assert_eq!(evict(&mut ring), 10);
+    pass(&mut ring, FIRST, 1);
+    ring.seal(FIRST, SECOND, KeyRange { start: key(3).position(), end: key(5).position() });
+    assert_eq!(evict(&mut ring), 10);
+    ring.end_transfer(FIRST, false);
+    assert_eq!(evict(&mut ring), 2);
+
+    let mut ring = after_burst(&[], 10, FeatureLevel::GROWTH);
+    ring.apply(FIRST, &put_once(0, 0));
+    pass(&mut ring, FIRST, 660);
+    ring.split(&key(3));
+    assert!(evict(&mut ring) > 2);
+    for (group, records) in [(FIRST, 1), (SECOND, 2)] {
+        recount(&mut ring, group);
+        expire(&mut ring);
+        assert_eq!(ring.machine(group).idempotency_records(), records);
+    }
+}
+
+#[test]
+fn level_8_keeps_its_surplus_like_the_last_release() {
+    let mut ring = after_burst(&[], 10, FeatureLevel::RETENTION);
+    pass(&mut ring, FIRST, 700);
+    assert_eq!(evict(&mut ring), 10);
+    assert!(ring.machine(FIRST).next_expiry() > Some(ring.state(FIRST).log_time));
+    ring.append(FIRST, EntryKind::FeatureLevel, &FeatureLevel::GROWTH);
+    expire(&mut ring);
+    assert_eq!(ring.machine(FIRST).idempotency_records(), 2);
 }

@@ -120,3 +120,26 @@ fn series_do_not_grow_with_groups() {
     // reply with that code.
     assert!(few.iter().zip(many).all(|(few, many)| many < few + SPLITS / 2), "{few:?}, then {many:?}");
 }
+
+#[test]
+fn idempotency_records_are_counted() {
+    let mut cluster = Cluster::start_with(1, &NO_POLICIES);
+    let (node, admin) = (cluster.nodes[0].http, cluster.start_admin());
+    for path in ["/v1/kv/a", "/v1/kv/b"] {
+        wait::until_true("the key is written", || {
+            let put = http::Request::new("PUT", path).with_headers(&["Idempotency-Key: once"]).with_body(b"v");
+            put.call(node).is_ok_and(|reply| reply.status == 201)
+        });
+    }
+    wait::until_true("the metric has both records", || value(&scrape(node), "scatter_idempotency_records") == 2.0);
+    for (server, path, owner) in [
+        (node, "/v1/status", "/replicas/0"),
+        (admin, "/v1/nodes", "/nodes/0/replicas/0"),
+        (admin, "/v1/health", "/nodes/0"),
+    ] {
+        wait::until_true(&format!("{path} has both records"), || {
+            let reply = http::get(server, path).expect("a reply").json();
+            reply.pointer(owner).is_some_and(|owner| owner["idempotency_records"] == 2)
+        });
+    }
+}

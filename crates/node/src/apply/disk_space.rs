@@ -4,6 +4,8 @@ use super::Worker;
 use crate::events::Event;
 use scatter_core::effects::Apply;
 use scatter_core::entry::{DiskSpace, EntryKind};
+use scatter_core::group::IDEMPOTENCY_RECORD_BYTES;
+use scatter_core::types::GroupId;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -64,14 +66,23 @@ impl Worker {
         }
     }
 
+    /// Estimates the size of a replica's keys and values, and that of its idempotency records. They stay separate, so
+    /// that the record of a delete does not hide the deleted bytes.
+    pub(super) fn stored_bytes(&self, group: GroupId) -> Option<[u64; 2]> {
+        let machine = self.applier.machine(group)?;
+        Some([machine.state().bytes, machine.idempotency_records().wrapping_mul(IDEMPOTENCY_RECORD_BYTES)])
+    }
+
     /// Counts the bytes by which a batch has shrunk a group from its size `before`. A split or recount deletes nothing.
-    pub(super) fn count_deleted(&mut self, batch: &Apply, before: Option<u64>) {
+    pub(super) fn count_deleted(&mut self, batch: &Apply, before: Option<[u64; 2]>) {
         if self.reported_space < DiskSpace::Enough
-            && let Some((before, state)) = before.zip(self.applier.state(batch.group))
+            && let Some((before, after)) = before.zip(self.stored_bytes(batch.group))
             && batch.entries.iter().any(|(_, entry)| matches!(entry.kind, EntryKind::Commands | EntryKind::Expire))
         {
-            // An estimated size can wrap below zero.
-            self.deleted_bytes += u64::try_from(before.wrapping_sub(state.bytes).cast_signed()).unwrap_or(0);
+            for (before, after) in before.into_iter().zip(after) {
+                // An estimated size can wrap below zero.
+                self.deleted_bytes += u64::try_from(before.wrapping_sub(after).cast_signed()).unwrap_or(0);
+            }
         }
     }
 

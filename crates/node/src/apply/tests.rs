@@ -436,3 +436,22 @@ fn node_is_unready_while_apply_stalls_or_store_has_failed() {
     store.stop_background_work();
     assert!(crate::status::ready(&serving).unwrap_err().contains("has failed"));
 }
+
+#[test]
+fn expired_idempotency_records_count_towards_the_compaction_of_a_low_disk() {
+    use scatter_core::command::Idempotency;
+    use scatter_core::group::{Expiry, IDEMPOTENCY_RECORD_BYTES};
+    let (mut fixture, idempotency_key, method) = (Fixture::new(), Bytes::from_static(b"once"), b'P');
+    let mut keys = (0..).map(|number| Key::new(format!("k{number}")).unwrap());
+    let key = keys.find(|key| key.position().0[0] < 0x80).unwrap();
+    let operation = Operation::Put { key: key.clone(), value: "v".into(), ttl_ms: None, condition: Condition::Always };
+    let idempotency = Some(Idempotency { key: idempotency_key.clone(), method, digest: 1 });
+    let put = Command { lane: None, idempotency, operation }.to_bytes();
+    fixture.apply(TARGET, entry(EntryKind::Commands, vec![put].to_bytes()));
+    let record = Expiry::Idempotency { key, method, idempotency_key, version: fixture.state(TARGET).revision };
+    let mut expire = entry(EntryKind::Expire, vec![record].to_bytes());
+    expire.clock.advance_micros = Limits::default().idempotency_ttl_micros;
+    fixture.worker.reported_space = scatter_core::entry::DiskSpace::Removals;
+    fixture.apply(TARGET, expire);
+    assert_eq!(fixture.worker.deleted_bytes, IDEMPOTENCY_RECORD_BYTES);
+}

@@ -336,6 +336,11 @@ fn replicas() -> Vec<SampledMetric<Scrape>> {
             sum(scrape.stats(|of| &of.bytes))
         }),
         SampledMetric::gauge(
+            "scatter_idempotency_records",
+            "Idempotency records in local replicas. Each takes about 240 bytes of disk space with short keys.",
+            |scrape: &Scrape| sum(scrape.stats(|of| &of.idempotency_records)),
+        ),
+        SampledMetric::gauge(
             "scatter_largest_group_keys",
             "Highest key count of any local replica.",
             |scrape: &Scrape| max(scrape.stats(|of| &of.keys)),

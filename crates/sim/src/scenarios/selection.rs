@@ -99,7 +99,8 @@ fn draw_staged(plan: &Plan) -> Option<Scenario> {
             return scenario.or_else(|| random.permille(500).then(|| *random.pick(&extra)));
         }
         Profile::Disks if plan.policies.is_none() => {
-            return scenario.or_else(|| random.permille(200).then_some(Scenario::FullTarget));
+            let scenario = scenario.or_else(|| random.permille(200).then_some(Scenario::FullTarget));
+            return scenario.or_else(|| random.permille(300).then_some(Scenario::Surplus));
         }
         _ => return scenario,
     };

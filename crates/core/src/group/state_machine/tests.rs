@@ -263,6 +263,8 @@ proptest! {
             prop_assert_eq!(pieced.full_fingerprint().unwrap(), plain.full_fingerprint().unwrap());
         }
         prop_assert_eq!(chunk_bytes(&pieced), chunk_bytes(&plain));
+        let end = LogTime(u64::MAX / 2);
+        prop_assert_eq!(pieced.is_surplus_due(end), plain.is_surplus_due(end));
         plain.find_next_expiry().unwrap();
         pieced.find_next_expiry().unwrap();
         prop_assert_eq!(pieced.next_expiry(), plain.next_expiry());

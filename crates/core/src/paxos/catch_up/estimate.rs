@@ -1,12 +1,11 @@
 //! Estimates the disk space of a snapshot from its first chunk. The estimate needs nothing from the sender but the
 //! group's counters, so any release can be the sender.
 
-use crate::group::SnapshotHeader;
+use crate::group::{IDEMPOTENCY_RECORD_BYTES, SnapshotHeader};
 
-/// The typical stored size of a key's metadata, of a lane, and of an idempotency record with its index entry.
+/// The typical stored size of a key's metadata and of a lane.
 const KEY_BYTES: u64 = 32;
 const LANE_BYTES: u64 = 48;
-const IDEMPOTENCY_RECORD_BYTES: u64 = 240;
 
 /// The store compresses blocks of about this size.
 const BLOCK_BYTES: usize = 8 << 10;

@@ -36,6 +36,7 @@ fn commands_keep_their_layout() {
     pin(Action::bound_put("v".into(), ID), "5 'v 1:8 2:8 0:8");
     pin((OpResult::Bound { created: true }, OpErrorKind::PermitRevoked), "6 1 4");
     pin(Expiry::Session { id: ID }, "3 1:8 2:8");
+    pin(Expiry::Surplus, "4");
 }
 
 #[test]
