@@ -8,9 +8,11 @@ mod mark;
 mod read;
 mod table;
 mod waits;
+mod windows;
 
 pub use read::{RangeCall, RangeLimit, RangeRead, RangeReply, RangeRequest};
 pub use waits::{Check, CheckStep, RangeWaits, Verdict, Waiter};
+pub use windows::{WINDOW_PERIOD_MICROS, mark_delay};
 
 use crate::scan::Rows;
 use crate::types::Version;

@@ -14,12 +14,13 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use scatter_protocol::admission::{Demand, Priority};
 use scatter_protocol::cut::{CutAction, CutCommand, CutOutcome};
-use scatter_protocol::range::{RangeCall, RangeLimit, RangeRead, RangeReply, RangeRequest};
+use scatter_protocol::range::{RangeCall, RangeLimit, RangeRead, RangeReply, RangeRequest, mark_delay};
+use scatter_protocol::time::Wall;
 use scatter_protocol::watch::{Poll, Query};
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -121,8 +122,15 @@ async fn serve(client: Client, subject: Subject) {
 async fn run(client: &Client, read: &mut RangeRead, deadline: Instant, is_contended: &AtomicBool) -> ReadResult {
     let (shared, mut demand, mut calls) = (&client.shared, Demand::READ, FuturesUnordered::new());
     let reserve = |bytes| shared.range_reads.memory.try_acquire_many(bytes as u32).map_err(|_| shared.shed_range());
-    let mut memory = reserve(0)?;
+    let (mut memory, mut was_marking, mut last_mark) = (reserve(0)?, false, None);
     loop {
+        if read.is_marking() && !was_marking {
+            if let Some(began) = last_mark {
+                await_window(began).await;
+            }
+            last_mark = Some(Instant::now());
+        }
+        was_marking = read.is_marking();
         for RangeCall { token, request } in read.take_calls() {
             calls.push(async move {
                 let reply = match request {
@@ -151,6 +159,12 @@ async fn run(client: &Client, read: &mut RangeRead, deadline: Instant, is_conten
             return Err(shared.shed_range());
         }
     }
+}
+
+/// Delays the repetition of the mark that `began` at the given time, if the leaders' next window is near.
+async fn await_window(began: Instant) {
+    let now = Wall(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
+    tokio::time::sleep(mark_delay(now, began.elapsed())).await;
 }
 
 async fn send_poll(

@@ -164,6 +164,12 @@ impl RangeRead {
         self.failed_rounds > 0 || self.stripes.iter().any(|stripe| stripe.round.waits > 0)
     }
 
+    /// Returns true from the first `Pause` of an attempt to take a mark until its last reply.
+    #[must_use]
+    pub const fn is_marking(&self) -> bool {
+        matches!(self.phase, Phase::Marking(_))
+    }
+
     /// Removes and returns the requests to send.
     pub fn take_calls(&mut self) -> Vec<RangeCall> {
         self.in_flight += self.calls.len();

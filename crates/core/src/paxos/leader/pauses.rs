@@ -11,6 +11,7 @@ use crate::codec::Decode as _;
 use crate::cut::{CutAction, CutCommand};
 use crate::time::{Instant, Now};
 use bytes::Bytes;
+use scatter_protocol::range::WINDOW_PERIOD_MICROS;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -26,17 +27,14 @@ const PAUSE_BURST: Duration = Duration::from_millis(200);
 /// The debt up to which a leader uses every window.
 const HIGH_DEBT: Duration = Duration::from_millis(400);
 
-/// The debt beyond which no pause begins. A leader reaches it only if its wall clock stands still or jumps.
+/// The debt beyond which no pause begins. This limit enforces the share, whatever the wall clock does.
 const MAX_DEBT: Duration = Duration::from_millis(1_200);
-
-/// The time between the starts of two windows. Release 0.3.0 has the same period, so its windows overlap these.
-const PERIOD_MICROS: u64 = 1_200_000;
 
 /// Beyond [`HIGH_DEBT`], a leader uses one window in this many periods.
 const SLOW_PERIODS: u64 = 3;
 
-/// The length of a window. A high debt cannot grow, even if readers fill the windows.
-const WINDOW_MICROS: u64 = SLOW_PERIODS * PERIOD_MICROS / PAUSE_SHARE as u64;
+/// The length of a window, and the limit of a pause that begins in it.
+const WINDOW_MICROS: u64 = SLOW_PERIODS * WINDOW_PERIOD_MICROS / PAUSE_SHARE as u64;
 
 /// The maximum number of readers that share a pause, and that a leader remembers for each period.
 const MAX_READERS: usize = 1_024;
@@ -89,7 +87,7 @@ impl Pauses {
 
     /// Returns true if the leader is now paused for `reader`.
     fn begin(&mut self, reader: u64, now: Now) -> bool {
-        let has_waited = self.requests.record(reader, now.wall.0 / PERIOD_MICROS);
+        let has_waited = self.requests.record(reader, now.wall.0 / WINDOW_PERIOD_MICROS);
         if self.paused_until(now.instant).is_none() {
             let length = self.allowed_length(has_waited, now);
             self.current = (!length.is_zero()).then(|| (now.instant, now.instant.after(length)));
@@ -105,11 +103,11 @@ impl Pauses {
         let period = match self.repaid_at.since(now.instant) / PAUSE_SHARE {
             debt if debt <= PAUSE_BURST => return MAX_PAUSE,
             // Readers in a loop would otherwise fill each window, and the debt would stay high.
-            debt if debt <= HIGH_DEBT && has_waited => PERIOD_MICROS,
-            debt if debt > HIGH_DEBT && debt <= MAX_DEBT => SLOW_PERIODS * PERIOD_MICROS,
+            debt if debt <= HIGH_DEBT && has_waited => WINDOW_PERIOD_MICROS,
+            debt if debt > HIGH_DEBT && debt <= MAX_DEBT => SLOW_PERIODS * WINDOW_PERIOD_MICROS,
             _ => return Duration::ZERO,
         };
-        Duration::from_micros(WINDOW_MICROS.saturating_sub(now.wall.0 % period))
+        Duration::from_micros(if now.wall.0 % period < WINDOW_MICROS { WINDOW_MICROS } else { 0 })
     }
 
     /// Returns true if the leader was paused for `reader`.

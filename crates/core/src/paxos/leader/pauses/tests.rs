@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::time::Wall;
+use scatter_protocol::range::mark_delay;
 
 const RUN_MS: u64 = 120_000;
 
@@ -21,8 +22,8 @@ struct Reader {
 }
 
 /// Runs one reader for each round trip time. Neighbouring readers share one of their two leaders. Returns the longest
-/// total pause of a leader, and the longest read.
-fn run(round_trips_ms: &[u64], skew_ms: u64) -> (u64, u64) {
+/// total pause of a leader, and the longest read. Clients of release 0.3.0 do not aim at the windows.
+fn run(round_trips_ms: &[u64], skew_ms: u64, aims: bool) -> (u64, u64) {
     let (mut leaders, mut paused_ms, mut longest_ms) = (<[Pauses; 3]>::default(), [0; 3], 0);
     let count = round_trips_ms.len() as u64;
     let mut readers = Vec::from_iter((0..count).map(|id| Reader { id, next_ms: id * 7, ..Reader::default() }));
@@ -38,8 +39,12 @@ fn run(round_trips_ms: &[u64], skew_ms: u64) -> (u64, u64) {
             longest_ms = longest_ms.max(ms - reader.began_ms);
             if is_marked {
                 (reader.id, reader.began_ms, reader.next_ms) = (reader.id + count, ms, ms + 4 * round_trip);
+            } else if reader.is_marking {
+                reader.next_ms += 2 * round_trip + BACKOFF_MS;
+                let attempt = Duration::from_millis(if aims { 3 * round_trip + BACKOFF_MS } else { 0 });
+                reader.next_ms += mark_delay(Wall(reader.next_ms * 1_000), attempt).as_millis() as u64;
             } else {
-                reader.next_ms += if reader.is_marking { 2 * round_trip + BACKOFF_MS } else { round_trip };
+                reader.next_ms += round_trip;
             }
             reader.is_marking = !reader.is_marking;
         }
@@ -52,16 +57,18 @@ fn run(round_trips_ms: &[u64], skew_ms: u64) -> (u64, u64) {
 
 #[test]
 fn readers_in_a_loop_get_a_tenth_of_the_time_and_none_starves() {
-    for (round_trips_ms, skew_ms, limit_ms) in [
-        (&[10][..], 0, 1_500),
-        (&[9, 10, 11, 12], 0, 1_500),
-        (&[9, 10, 11, 12], 150, 1_500),
-        (&[10; 100], 20, 4_500),
-        (&[2, 3, 4, 5, 70], 0, 4_500),
-        (&[70], 0, 4_500),
+    for (round_trips_ms, skew_ms, aims, limit_ms) in [
+        (&[10][..], 0, false, 1_600),
+        (&[9, 10, 11, 12], 150, false, 1_600),
+        (&[10; 100], 20, false, 4_500),
+        (&[2, 3, 4, 5, 70], 0, false, 4_500),
+        (&[10; 100], 20, true, 1_600),
+        (&[2, 3, 4, 5, 150], 0, true, 4_500),
+        (&[100, 110, 120, 130], 20, true, 4_500),
+        (&[300], 0, true, 4_500),
     ] {
-        let (paused_ms, longest_ms) = run(round_trips_ms, skew_ms);
-        assert!(paused_ms <= RUN_MS / 10 + 1_000, "{round_trips_ms:?} pause for {paused_ms} ms");
+        let (paused_ms, longest_ms) = run(round_trips_ms, skew_ms, aims);
+        assert!(paused_ms <= RUN_MS / 10 + 1_600, "{round_trips_ms:?} pause for {paused_ms} ms");
         assert!(longest_ms <= limit_ms, "one of {round_trips_ms:?} waits {longest_ms} ms with a skew of {skew_ms} ms");
     }
 }
