@@ -319,6 +319,8 @@ pub struct CutReply {
     pub cut: Cut,
     /// The cluster that keeps the cut.
     pub cluster: ClusterId,
+    /// The name of that cluster.
+    pub cluster_name: String,
 }
 
 /// A request for one page of a cut.

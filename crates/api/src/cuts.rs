@@ -164,7 +164,7 @@ impl<B: Backend> Cuts<'_, B> {
     }
 }
 
-fn created(CutReply { cut, cluster }: &CutReply, kind: CutKind, ttl: Duration) -> Response<Body> {
+fn created(CutReply { cut, cluster, cluster_name }: &CutReply, kind: CutKind, ttl: Duration) -> Response<Body> {
     let part = |CutPart { cursor, keys, bytes }: &CutPart| {
         let (start, end) = (cursor.from.to_string(), cursor.to.as_ref().map(ToString::to_string));
         json!({ "cursor": query::cursor_text(cursor), "start": start, "end": end, "keys": keys, "bytes": bytes })
@@ -174,6 +174,7 @@ fn created(CutReply { cut, cluster }: &CutReply, kind: CutKind, ttl: Duration) -
         "mark": kind != CutKind::Plain,
         "time": humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
         "cluster": cluster.to_string(),
+        "cluster_name": cluster_name,
     });
     if kind == CutKind::MarkOnly {
         document["starts"] = cut.parts.iter().map(|part| part.cursor.from.to_string()).collect();

@@ -254,7 +254,11 @@ impl Backend for MemoryBackend {
             CutCursor { id, group: GROUP, slot: Slot(1), nodes: vec![NodeId(1)], from: Position::first(), to: None };
         let parts = vec![CutPart { cursor, keys: view.len() as u64, bytes }];
         state.cuts.insert(id, view);
-        Ok(CutReply { cut: Cut { id, version: Version(state.last), parts }, cluster: ClusterId(1) })
+        Ok(CutReply {
+            cut: Cut { id, version: Version(state.last), parts },
+            cluster: ClusterId(1),
+            cluster_name: "scatter".into(),
+        })
     }
 
     async fn cut_page(&self, request: Authorized<CutPageRequest>) -> Result<Page, Failure> {

@@ -113,7 +113,11 @@ impl Backend for ClientBackend {
 
     async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
         let cut = self.client.take_cut(request.kind, request.hold, request.ttl, time_left(request.deadline)).await;
-        Ok(CutReply { cut: cut.map_err(cut_failure)?, cluster: self.client.cluster_id().unwrap_or_default() })
+        Ok(CutReply {
+            cut: cut.map_err(cut_failure)?,
+            cluster: self.client.cluster_id().unwrap_or_default(),
+            cluster_name: self.client.cluster_name().to_owned(),
+        })
     }
 
     async fn cut_page(&self, request: Authorized<CutPageRequest>) -> Result<Page, Failure> {

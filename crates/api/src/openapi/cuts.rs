@@ -167,6 +167,7 @@ pub(super) fn schemas() -> [(&'static str, Value); 3] {
             },
             "ttl_ms": number("The time to live."),
             "cluster": text("The ID of the cluster."),
+            "cluster_name": text("The setting `cluster.name`, which tells a cluster from a copy of its disks."),
             "parts": { "type": "array", "items": { "$ref": "#/components/schemas/CutPart" } },
         },
     });
@@ -183,6 +184,7 @@ pub(super) fn schemas() -> [(&'static str, Value); 3] {
     });
     let shared = ["version", "mark", "time", "cluster"];
     let mut properties: Value = shared.into_iter().map(|name| (name, cut["properties"][name].clone())).collect();
+    properties["cluster_name"] = cut["properties"]["cluster_name"].clone();
     let start = text("A ring position in hexadecimal at which the ring or a group starts.");
     properties["starts"] = json!({ "type": "array", "items": start });
     let mark = json!({ "type": "object", "required": shared, "properties": properties });

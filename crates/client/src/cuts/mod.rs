@@ -128,6 +128,12 @@ impl Client {
         self.shared.nodes.choice.cluster()
     }
 
+    /// Returns the cluster's name. Nodes with another name refuse this client.
+    #[must_use]
+    pub fn cluster_name(&self) -> &str {
+        &self.shared.config.cluster_name
+    }
+
     fn range_starts(&self) -> Vec<Position> {
         self.ring().routes().iter().map(|route| route.range.start.clone()).collect()
     }

@@ -14,6 +14,7 @@ mod follow;
 mod inspect;
 mod manifest;
 mod moment;
+mod origin;
 mod replay;
 mod restore;
 mod retention;

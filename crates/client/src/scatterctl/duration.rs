@@ -20,6 +20,22 @@ pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
     ms.map(Duration::from_millis).ok_or_else(|| "a time to live must be between 1ms and 36500d".to_owned())
 }
 
+/// Spells a duration out, such as `2 hours 30 minutes`.
+pub(crate) fn in_words(duration: Duration) -> String {
+    let (mut rest, mut words) = (duration.as_millis(), Vec::new());
+    for (unit, ms) in
+        [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1000), ("millisecond", 1)]
+    {
+        match rest / ms {
+            0 => {}
+            1 => words.push(format!("1 {unit}")),
+            count => words.push(format!("{count} {unit}s")),
+        }
+        rest %= ms;
+    }
+    words.join(" ")
+}
+
 /// Parses a duration into milliseconds. Returns `Ok(None)` on overflow.
 fn milliseconds(text: &str) -> Result<Option<u64>, String> {
     let wrong =

@@ -1,6 +1,6 @@
 //! `backup follow` and the commands that read its chains, with scripted changes.
 
-use crate::backup::mock::Fault::{Delay, Hang, Header, Problem, S3};
+use crate::backup::mock::Fault::{Delay, Hang, Header, LostReply, Problem, S3};
 use crate::backup::mock::{Data, position, wait_until};
 use crate::backup::{Setup, finish, sample, signal};
 use scatter_protocol::ring::Position;
@@ -12,7 +12,7 @@ const BUCKET: &str = "s3://bucket/t";
 const MARK: &str = "POST /v1/marks";
 const REPORT: &str = "PUT /v1/last-restore-point";
 
-fn put(key: &str, version: u64) -> Value {
+pub(super) fn put(key: &str, version: u64) -> Value {
     json!({ "key": key, "version": version, "value": version.to_string() })
 }
 
@@ -37,7 +37,7 @@ impl Setup {
     }
 
     /// Runs a follower for exactly one restore point, and kills it. Returns the time of that point.
-    async fn follow_once(&self, target: &str) -> String {
+    pub(super) async fn follow_once(&self, target: &str) -> String {
         self.follow_slowly(target).await.kill().await.expect("killed");
         self.chains(target, "to").await.pop().expect("a chain")
     }
@@ -53,7 +53,7 @@ impl Setup {
     }
 
     /// Lets the watches deliver `changes`, and sets the version of the next marks.
-    fn deliver(&self, mark: u64, changes: &[Value]) {
+    pub(super) fn deliver(&self, mark: u64, changes: &[Value]) {
         let mut mock = self.mock.lock();
         mock.version = mark;
         mock.changes.extend_from_slice(changes);
@@ -335,5 +335,100 @@ async fn next_mark_starts_with_the_hold_that_the_last_one_needed() {
     marks.await;
     for (request, hold) in setup.requests(MARK).iter().zip(["hold=250ms", "hold=1000ms", "hold=1000ms"]) {
         assert!(request.contains(hold), "{request}");
+    }
+}
+
+impl Setup {
+    /// Stores chains with one restore point each. Returns the locations of all chains in `t`.
+    async fn short_chains(&self, count: usize) -> Vec<String> {
+        for _ in 0..count {
+            self.mock.lock().boot += 2;
+            self.follow_once("t").await;
+        }
+        self.chains("t", "location").await
+    }
+}
+
+#[tokio::test]
+async fn damaged_chains_do_not_block_intact_ones() {
+    let setup = Setup::new().await;
+    let chains = setup.short_chains(3).await;
+    // Only the second chain still tells its cluster.
+    for file in fs::read_dir(setup.path(&chains[0])).unwrap() {
+        fs::write(file.unwrap().path(), "archived").unwrap();
+    }
+    fs::remove_file(setup.path(&chains[1]).join("manifest.json")).unwrap();
+    assert_eq!(setup.restored("t").await, sample_with(&[]));
+    setup.expect(0, "restore t --at latest --dry-run", "manifest.json is damaged").await;
+    setup.expect(1, "backup verify t", &format!("verified {}", chains[2])).await;
+    let _follower = setup.follow("t --keep-for 1ms");
+    setup.wait_for_log(&format!("deleted {}", chains[1])).await;
+    assert!(setup.path(&chains[0]).exists());
+}
+
+#[tokio::test]
+async fn directory_without_files_is_no_chain() {
+    let setup = Setup::new().await;
+    fs::create_dir_all(setup.path("t/chain-20261228T113010.201Z-09a7f3c2")).unwrap();
+    setup.expect(0, "backup list t", "has no backups").await;
+}
+
+#[tokio::test]
+async fn retention_needs_no_new_restore_point_and_spares_other_clusters() {
+    let setup = Setup::new().await;
+    let chains = setup.short_chains(3).await;
+    setup.inject("/v1/watch", &[Hang; 100]);
+    for (cluster, kept) in [("second", &chains[..]), ("first", &chains[1..])] {
+        setup.mock.lock().cluster = cluster;
+        fs::remove_file(setup.path("log")).unwrap();
+        let _follower = setup.follow("t --keep-for 1ms");
+        setup.wait_for_log("continuing").await;
+        assert_eq!(setup.chains("t", "location").await, kept);
+    }
+}
+
+#[tokio::test]
+async fn renamed_copy_counts_as_another_cluster() {
+    let setup = Setup::new().await;
+    let first = setup.follow_once("t").await;
+    setup.mock.lock().cluster_name = Some("production");
+    setup.short_chains(1).await;
+    setup.create("full").await;
+    assert_eq!(setup.restored("t").await, sample_with(&[]));
+    setup.mock.lock().cluster_name = Some("staging");
+    setup.follow_once("t").await;
+    setup.create("full --keep 1").await;
+    setup.expect(1, "restore t", "named staging").await;
+    setup.expect(1, "restore full", "named production").await;
+    setup.expect(1, &format!("backup undo t --from {first} --to latest"), "several clusters").await;
+}
+
+#[tokio::test]
+async fn refused_repetition_of_a_stored_upload_is_a_success() {
+    let setup = Setup::new().await;
+    setup.follow_once(BUCKET).await;
+    let upload = format!("PUT /bucket/t/{}/00000002-", setup.chains(BUCKET, "name").await[0]);
+    setup.inject(&upload, &[LostReply, S3(403, "RetentionPolicyNotMet")]);
+    setup.follow_once(BUCKET).await;
+    assert_eq!(setup.requests(&upload).len(), 2);
+}
+
+#[tokio::test]
+async fn sigterm_stores_a_last_restore_point() {
+    let setup = Setup::new().await;
+    let follower = setup.follow_slowly("t").await;
+    setup.deliver(200, &[put("a", 200)]);
+    signal(&follower, libc::SIGTERM);
+    finish(follower, Some(0), "").await;
+    assert_eq!(setup.restored("t").await, sample_with(&[("a", 200)]));
+}
+
+#[tokio::test]
+async fn follower_spells_out_its_retention() {
+    let setup = Setup::new().await;
+    for (period, words, warns) in [("6m", "for 6 minutes\n", true), ("1w1h", "for 7 days 1 hour\n", false)] {
+        setup.follow_slowly(&format!("t --keep-for {period}")).await.kill().await.unwrap();
+        let log = fs::read_to_string(setup.path("log")).unwrap();
+        assert!(log.contains(words) && log.contains("shorter than the 1 day") == warns, "{log}");
     }
 }

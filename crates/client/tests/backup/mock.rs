@@ -39,6 +39,8 @@ pub(crate) enum Fault {
     /// A proxy responds with this status.
     Proxy(u16),
     Hang,
+    /// The request takes effect, but a proxy responds with 502.
+    LostReply,
     /// The response waits until all other faults have been hit.
     Delay,
 }
@@ -49,6 +51,7 @@ pub(crate) struct Mock {
     /// The metadata that rows report.
     pub(crate) meta: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) cluster: &'static str,
+    pub(crate) cluster_name: Option<&'static str>,
     pub(crate) version: u64,
     /// The number of writes of each key, which serves as its version.
     pub(crate) writes: BTreeMap<Vec<u8>, u64>,
@@ -138,6 +141,10 @@ async fn handle(State(mock): State<Arc<Mutex<Mock>>>, request: Request) -> Respo
             response.map(Body::from)
         }
         Some(Fault::Proxy(status)) => reply(status, &[], "").map(Body::from),
+        Some(Fault::LostReply) => {
+            respond();
+            reply(502, &[], "").map(Body::from)
+        }
         Some(Fault::Hang) => std::future::pending().await,
     }
 }
@@ -196,6 +203,7 @@ impl Mock {
             }
             ("POST", "/v1/marks") => {
                 let mut mark = json!({ "mark": true, "version": self.version, "cluster": self.cluster });
+                mark["cluster_name"] = self.cluster_name.into();
                 mark["starts"] = self.ring.iter().map(Position::to_string).collect();
                 return document(201, mark);
             }
@@ -207,6 +215,7 @@ impl Mock {
                 let (parts, Self { version, cluster, .. }) = ((0..PARTS).map(part).collect::<Value>(), &self);
                 let mut cut =
                     json!({ "id": "c", "version": version, "time": time, "cluster": cluster, "parts": parts });
+                cut["cluster_name"] = self.cluster_name.into();
                 cut["mark"] = (parameter(head, "mark") == "true").into();
                 return document(201, cut);
             }
@@ -346,6 +355,7 @@ impl Mock {
             "PUT" => drop(self.objects.insert(name.to_owned(), body)),
             "DELETE" => drop(self.objects.remove(name)),
             _ if name.is_empty() => return reply(200, &[], self.s3_listing(&parameter(head, "prefix"))),
+            _ if !self.objects.contains_key(name) => return s3_error(404, "NoSuchKey", "absent"),
             _ => return reply(200, &headers, self.objects[name].clone()),
         }
         reply(200, &headers, "")

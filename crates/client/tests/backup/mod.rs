@@ -5,6 +5,7 @@ mod follow;
 mod mock;
 mod restore;
 mod s3;
+mod undo;
 
 use mock::{Data, Fault, Mock};
 use parking_lot::Mutex;

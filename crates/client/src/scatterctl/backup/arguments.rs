@@ -1,6 +1,6 @@
 //! The arguments of `backup` and `restore`. Doc comments in this module become `--help` texts.
 
-use super::moment::When;
+use super::moment::{Start, When};
 use crate::duration::{duration, time_to_live};
 use clap::{Args, Subcommand, value_parser};
 use std::ffi::OsString;
@@ -65,7 +65,7 @@ pub(crate) struct Follow {
     /// Time between full backups, each of which starts a new chain
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1d")]
     pub(super) full_every: Duration,
-    /// Deletes the chains of this cluster that are not needed to go back this far, such as 7d
+    /// Deletes the chains of this cluster that are not needed to go back this far, such as 7d; m means minutes
     #[arg(long, value_name = "TIME", value_parser = time_to_live)]
     pub(super) keep_for: Option<Duration>,
     /// Longest pause of writes for each attempt, at most 2s [default: 250ms, then 1s and 2s]
@@ -80,15 +80,22 @@ pub(crate) struct Follow {
 pub(crate) struct Undo {
     /// The target of `backup follow`, or one chain in it
     pub(super) source: PathBuf,
-    /// A time before the first bad write: 2027-01-31T14:30:00Z, 14:30 or '10m ago'
-    #[arg(long, value_name = "TIME", value_parser = When::parse)]
-    pub(super) from: When,
+    /// A time before the first bad write: 2027-01-31T14:30:00Z, 14:30 or '10m ago'; to repeat a run, pass the times
+    /// that it has printed
+    #[arg(long, value_name = "TIME", value_parser = Start::parse)]
+    pub(super) from: Start,
     /// A time after the last bad write; `now` waits for the next restore point
     #[arg(long, value_name = "TIME", value_parser = When::parse)]
     pub(super) to: When,
     /// Reverts only the keys with this prefix; may be repeated
     #[arg(long)]
     pub(super) prefix: Vec<OsString>,
+    /// Also reverts the keys in doubt, whose changes may lie just before --from or just after --to
+    #[arg(long)]
+    pub(super) include_doubtful: bool,
+    /// Skips the confirmation prompt, which appears only on a terminal
+    #[arg(short, long)]
+    pub(super) yes: bool,
     /// Lists what would happen to each key, and writes nothing
     #[arg(long)]
     pub(super) dry_run: bool,

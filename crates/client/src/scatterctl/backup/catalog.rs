@@ -120,23 +120,29 @@ fn newest(entries: &[Entry]) -> Option<&Entry> {
         }
         !is_incomplete
     })?;
-    let Some(Summary { cluster, .. }) = &last.summary else { return Some(last) };
+    let Some(origin) = last.summary.as_ref().map(Summary::origin) else { return Some(last) };
     // Versions order the backups of one cluster correctly even if the clock that named them went back.
-    entries.iter().max_by_key(|entry| Some(entry.summary.as_ref().filter(|other| other.cluster == *cluster)?.version))
+    entries
+        .iter()
+        .max_by_key(|entry| Some(entry.summary.as_ref().filter(|other| other.origin().matches(origin))?.version))
 }
 
 /// Detects a scheduled backup of a cluster that was rebuilt or wiped, and not yet fully restored.
 fn doubt_about(newest: &Entry, entries: &[Entry]) -> Option<String> {
     let summary = newest.summary.as_ref()?;
     let all = entries.iter().filter_map(|entry| Some((&entry.store, entry.summary.as_ref()?)));
-    let (store, other) =
-        all.clone().rfind(|(_, other)| other.cluster != summary.cluster || summary.has_collapsed_from(other))?;
-    let reason =
-        if other.cluster == summary.cluster { "has less than half the keys of" } else { "is of another cluster than" };
+    let (store, other) = all
+        .clone()
+        .rfind(|(_, other)| !other.origin().matches(summary.origin()) || summary.has_collapsed_from(other))?;
+    let reason = if other.origin().matches(summary.origin()) {
+        "has less than half the keys of"
+    } else {
+        "is of another cluster than"
+    };
     let candidates = all
         .rev()
         .take(MAX_CANDIDATES)
-        .map(|(store, Summary { keys, cluster, .. })| format!("{store} ({}, cluster {cluster})", key_count(*keys)));
+        .map(|(store, it)| format!("{store} ({}, cluster {})", key_count(it.keys), it.origin()));
     let candidates = candidates.collect::<Vec<_>>().join(", ");
     Some(format!("the newest backup {reason} {store}; the latest candidates are {candidates}"))
 }

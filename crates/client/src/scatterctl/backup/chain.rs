@@ -1,9 +1,10 @@
 //! Finds the chains of a target. A chain is a directory with a full backup and the change files that follow it.
 
 use super::catalog::{self, MARKER};
-use super::change_file::Name;
+use super::change_file::{self, Name};
 use super::manifest::{self, Defect};
 use super::moment::Moment;
+use super::origin::Origin;
 use super::store::{Listing, Store};
 use crate::error::Failure;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +66,8 @@ fn missing(file: &str) -> Defect {
 /// A chain, as far as its manifest and the names of its files describe it.
 pub(super) struct Chain {
     pub(super) store: Store,
-    pub(super) cluster: Option<String>,
+    /// The ID and name of the cluster, from the manifest or else from the last restore point.
+    pub(super) cluster: Option<(String, Option<String>)>,
     /// The times of all restore points in ascending order, including those that a defect affects.
     pub(super) times: Vec<Moment>,
     /// The time of the last restore point that no defect affects.
@@ -82,12 +84,30 @@ impl Chain {
         let listing = source.list().await?;
         let mut chains = Vec::new();
         for name in listing.directories.iter().filter(|name| is_name(name)) {
-            chains.push(Self::examine(source.child(name)).await?);
+            let unreadable =
+                |it: Failure| Self { defect: Some(Defect::Unreadable(it.text)), ..Self::empty(source.child(name)) };
+            let chain = Self::examine(source.child(name)).await.unwrap_or_else(unreadable);
+            // A versioned bucket may still list the directory of a deleted chain.
+            if chain.bytes > 0 || chain.last_progress.is_some() || !chain.is_incomplete() {
+                chains.push(chain);
+            }
         }
         if chains.is_empty() && listing.files.keys().any(|name| Name::parse(name).is_some()) {
             chains.push(Self::examine(source.clone()).await?);
         }
         Ok(chains)
+    }
+
+    const fn empty(store: Store) -> Self {
+        Self {
+            store,
+            cluster: None,
+            times: Vec::new(),
+            intact_until: None,
+            defect: None,
+            bytes: 0,
+            last_progress: None,
+        }
     }
 
     pub(super) async fn examine(store: Store) -> Result<Self, Failure> {
@@ -100,11 +120,21 @@ impl Chain {
         let (files, has_marker) = (Files::new(&listing), listing.files.contains_key(MARKER));
         let mut times: Vec<_> = files.names().filter_map(|name| name.time).collect();
         times.sort_unstable();
-        let (base_defect, cluster) = match catalog::read_manifest(&store, &listing).await {
-            Ok(manifest) => (manifest.check_sizes(&listing).err(), Some(manifest.summary.cluster)),
+        let (base_defect, mut cluster) = match catalog::read_manifest(&store, &listing).await {
+            Ok(manifest) => {
+                (manifest.check_sizes(&listing).err(), Some((manifest.summary.cluster, manifest.summary.cluster_name)))
+            }
             Err(Defect::Incomplete) if !has_marker => (Some(missing(manifest::NAME)), None),
             Err(defect) => (Some(defect), None),
         };
+        // A lifecycle rule removes the manifest long before the last change file.
+        if cluster.is_none()
+            && matches!(base_defect, Some(Defect::Damaged { .. } | Defect::Unreadable(_)))
+            && let Some(last) = files.names().filter(|name| name.time.is_some()).last()
+            && let Ok(point) = change_file::read_point(&store, last).await
+        {
+            cluster = Some((point.base.cluster, point.base.cluster_name));
+        }
         let (intact_until, defect) = match base_defect {
             Some(Defect::Incomplete) => {
                 times.clear();
@@ -118,6 +148,23 @@ impl Chain {
         let bytes = listing.files.values().map(|file| file.bytes).sum();
         let last_progress = listing.files.values().map(|file| file.modified).max().filter(|_| has_marker);
         Ok(Self { store, cluster, times, intact_until, defect, bytes, last_progress })
+    }
+
+    pub(super) fn origin(&self) -> Option<Origin<'_>> {
+        self.cluster.as_ref().map(|(id, name)| Origin { id, name: name.as_deref() })
+    }
+
+    pub(super) fn is_of(&self, origin: Origin<'_>) -> bool {
+        self.origin().is_some_and(|own| own.matches(origin))
+    }
+
+    /// Returns true if the chains are known to come from different clusters.
+    pub(super) fn is_foreign_to(&self, other: &Self) -> bool {
+        self.origin().zip(other.origin()).is_some_and(|(ours, theirs)| !ours.matches(theirs))
+    }
+
+    pub(super) const fn is_incomplete(&self) -> bool {
+        matches!(self.defect, Some(Defect::NoRestorePoint))
     }
 
     pub(super) fn first(&self) -> Option<Moment> {
@@ -149,6 +196,6 @@ impl Chain {
     pub(super) fn example(cluster: &str, seconds: &[u64]) -> Self {
         let times: Vec<_> = seconds.iter().map(|second| Moment(second * 1000)).collect();
         let (store, intact_until) = (Store::Folder(format!("{cluster}{}", seconds[0]).into()), times.last().copied());
-        Self { store, cluster: Some(cluster.into()), times, intact_until, defect: None, bytes: 0, last_progress: None }
+        Self { cluster: Some((cluster.into(), None)), times, intact_until, ..Self::empty(store) }
     }
 }

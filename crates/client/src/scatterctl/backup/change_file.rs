@@ -6,6 +6,7 @@
 use super::data_file::{Line, MAX_BYTES, ZSTD_LEVEL};
 use super::manifest::Defect;
 use super::moment::Moment;
+use super::origin::Origin;
 use super::sha256;
 use super::sorter::Row;
 use super::store::Store;
@@ -95,9 +96,16 @@ pub(super) struct SpanCursor {
 #[derive(Serialize, Deserialize, Clone)]
 pub(super) struct Base {
     pub(super) cluster: String,
+    pub(super) cluster_name: Option<String>,
     pub(super) version: u64,
     /// The time of the cut on the follower's clock.
     pub(super) received_ms: u64,
+}
+
+impl Base {
+    pub(super) fn origin(&self) -> Origin<'_> {
+        Origin { id: &self.cluster, name: self.cluster_name.as_deref() }
+    }
 }
 
 #[derive(Deserialize)]
@@ -122,6 +130,13 @@ pub(super) fn encode(previous: Name, lines: &[u8], point: Option<(Moment, Point)
     encoder.write_all(lines)?;
     let bytes = encoder.finish()?;
     Ok((Name { checksum: checksum(&bytes), ..name }, bytes))
+}
+
+/// Reads the restore point that a file completes.
+pub(super) async fn read_point(chain: &Store, name: Name) -> Result<Point, Failure> {
+    let (point, _) = decode(chain, name, &chain.get(&name.to_string(), MAX_BYTES).await?)?;
+    let point = point.filter(|point| !point.cursors.is_empty());
+    point.ok_or_else(|| Defect::damaged(&name.to_string(), "it has no restore point").failure(chain))
 }
 
 /// Checks a file of `chain`, and returns its restore point and its changes.

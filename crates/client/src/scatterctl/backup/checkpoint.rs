@@ -1,12 +1,14 @@
-//! The checkpoint from which an interrupted restore resumes. It is in the user's state directory, because the backup
-//! may be read-only.
+//! The checkpoint from which an interrupted restore or undo resumes. It is in the user's state directory, because the
+//! backup may be read-only.
 
 use super::data_file::Selection;
 use super::{blocking, error, folder, sha256};
 use crate::error::Failure;
 use crate::keys::Write;
 use crate::output::print_stderr;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
@@ -55,19 +57,31 @@ pub(super) struct Checkpoint {
 
 impl Checkpoint {
     pub(super) fn new(selection: &Selection, gateway: &str) -> Self {
+        Self::named("restore", &[selection.from.as_slice(), &selection.to, gateway.as_bytes()].map(sha256).concat())
+    }
+
+    pub(super) fn for_undo(selections: &[Selection], gateway: &str) -> Self {
+        let prefixes = BTreeSet::from_iter(selections.iter().map(|selection| sha256(&selection.from)));
+        Self::named("undo", &(String::from_iter(prefixes) + gateway))
+    }
+
+    fn named(command: &str, job: &str) -> Self {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
-        let job = [selection.from.as_slice(), &selection.to, gateway.as_bytes()].map(sha256).concat();
         Self {
             dir: state.map_or_else(|| ".".into(), |state| state.join("scatter")),
-            name: format!("restore-{}.json", &sha256(job.as_bytes())[..32]),
+            name: format!("{command}-{}.json", &sha256(job.as_bytes())[..32]),
             has_warned: false,
         }
     }
 
+    pub(super) fn load<T: DeserializeOwned>(&self) -> io::Result<T> {
+        Ok(serde_json::from_slice(&folder::get(&self.dir.join(&self.name), MAX_BYTES)?)?)
+    }
+
     pub(super) fn read(&self) -> Result<Progress, Failure> {
         let path = self.dir.join(&self.name);
-        folder::get(&path, MAX_BYTES).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(|why| {
+        self.load().map_err(|why| {
             error(format!(
                 "cannot resume: no usable checkpoint for these prefixes and this gateway ({}: {why}); \
                  choose a backup with `scatterctl backup list`, and restore it by name with --overwrite",
@@ -77,19 +91,19 @@ impl Checkpoint {
     }
 
     /// Saves the progress. A failure, such as on a read-only file system, is only a warning.
-    pub(super) async fn save(&mut self, progress: &Progress) {
+    pub(super) async fn save(&mut self, progress: &impl Serialize) {
         let (dir, name, bytes) = (self.dir.clone(), self.name.clone(), serde_json::to_vec(progress));
         let saved: io::Result<()> =
             blocking(move || folder::create(&dir).and_then(|()| folder::put(&dir, &name, &bytes?))).await;
         if let Err(why) = saved
             && !std::mem::replace(&mut self.has_warned, true)
         {
-            print_stderr(&format!("warning: cannot save a checkpoint for --resume in {}: {why}", self.dir.display()));
+            print_stderr(&format!("warning: cannot save a checkpoint in {}: {why}", self.dir.display()));
         }
     }
 
     pub(super) fn remove(self) {
-        // The restore is complete, so a remaining checkpoint is no reason to fail.
+        // The command is complete, so a remaining checkpoint is no reason to fail.
         let _ = folder::delete(&self.dir, &self.name);
     }
 }

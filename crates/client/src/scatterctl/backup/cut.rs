@@ -3,6 +3,7 @@
 use super::arguments::Create;
 use super::error;
 use super::manifest::{Summary, Time};
+use super::origin::Origin;
 use super::signals::Signals;
 use crate::error::{Exit, Failure};
 use crate::keys::Pacer;
@@ -80,6 +81,7 @@ pub(super) struct Cut {
     version: u64,
     time: Time,
     pub(super) cluster: String,
+    pub(super) cluster_name: Option<String>,
     pub(super) parts: Vec<Part>,
     #[serde(skip, default = "Instant::now")]
     pub(super) taken: Instant,
@@ -132,7 +134,14 @@ impl Cut {
     pub(super) fn estimate(&self) -> Summary {
         let total = |of: fn(&Part) -> u64| self.parts.iter().map(of).fold(0, u64::saturating_add);
         let (keys, bytes) = (total(|part| part.keys), total(|part| part.bytes));
-        Summary { cluster: self.cluster.clone(), version: self.version, time: self.time, keys, bytes }
+        Summary {
+            cluster: self.cluster.clone(),
+            cluster_name: self.cluster_name.clone(),
+            version: self.version,
+            time: self.time,
+            keys,
+            bytes,
+        }
     }
 
     pub(super) async fn page(&self, pacer: &Pacer<'_>, cursor: &str) -> Result<Page, Failure> {
@@ -220,10 +229,15 @@ impl Cut {
 pub(super) struct Mark {
     pub(super) version: u64,
     pub(super) cluster: String,
+    cluster_name: Option<String>,
     starts: Option<Vec<String>>,
 }
 
 impl Mark {
+    pub(super) fn origin(&self) -> Origin<'_> {
+        Origin { id: &self.cluster, name: self.cluster_name.as_deref() }
+    }
+
     /// Returns the boundaries of the groups, unless the gateway is too old to watch spans.
     pub(super) fn boundaries(&self) -> Option<Vec<Position>> {
         self.starts.as_ref()?.iter().map(|start| Position::from_hex(start)).collect()

@@ -23,8 +23,8 @@ pub(super) fn put(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}{TEMPORARY}"));
     if_found(fs::remove_file(&temporary))?;
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
+    // A partial file would keep the last free space of a full disk.
+    file.write_all(bytes).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     fs::rename(temporary, dir.join(name))?;
     sync(dir)
 }

@@ -2,6 +2,7 @@
 
 mod layout;
 mod recorder;
+mod refusals;
 mod segment;
 mod uploads;
 
@@ -14,26 +15,29 @@ use super::change_file::Base;
 use super::copy::copy;
 use super::cut::{Cut, Hold};
 use super::manifest::{self, Defect, Summary};
-use super::moment::Moment;
+use super::moment::{CLOCK_TOLERANCE, Moment};
 use super::replay::RestorePoint;
 use super::signals::Signals;
 use super::store::Store;
 use super::{create, retention, temporary_error};
+use crate::duration::in_words;
 use crate::error::{Exit, Failure};
 use crate::keys::Pacer;
 use crate::output::{Output, print_stderr};
 use crate::remote::Remote;
 use crate::server::Effect;
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use layout::Layout;
-use recorder::Recorder;
-use reqwest::{Method, StatusCode};
+use recorder::{Recorder, take_mark};
+use refusals::{Refusals, is_permanent};
+use reqwest::Method;
 use serde_json::json;
 use std::cell::Cell;
+use std::pin::pin;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uploads::Upload;
 
 const REPORT_PATH: &str = "/v1/last-restore-point";
@@ -47,15 +51,41 @@ const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The interval at which the follower checks its chain's files and applies `--keep-for`.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(600);
+/// The time for a last restore point after a signal. Docker kills a container after 10 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn follow(remote: &Remote, options: Follow) -> Result<(), Failure> {
     pin_mmap_threshold();
     let (mut signals, target) = (Signals::install()?, Store::open(&options.target)?);
     tempfile::tempfile().map_err(temporary_error)?;
     let (hold, pause) = (Hold::new(options.hold), Cell::new(MIN_PAUSE));
-    let follower = Follower { remote, target, options, hold, established: Cell::new(None), pause };
-    // A signal needs no cleanup, because each file appears atomically and after its predecessor.
-    signals.guard(follower.run().map(Ok)).await.unwrap_or(Ok(()))
+    announce_retention(&options);
+    let (established, refusals, is_stopping) = Default::default();
+    let follower = Follower { remote, target, options, hold, established, refusals, is_stopping, pause };
+    let mut run = pin!(follower.run());
+    if let Ok(result) = signals.guard(run.as_mut().map(Ok)).await {
+        return result;
+    }
+    follower.is_stopping.send_replace(true);
+    // Giving up needs no cleanup, because each file appears atomically and after its predecessor.
+    let last =
+        timeout(STOP_TIMEOUT, run).map(|it| it.unwrap_or_else(|_| Err(gap(format!("{STOP_TIMEOUT:?} have passed")))));
+    match signals.guard(last).await {
+        Ok(()) => print_stderr("stored a last restore point"),
+        Err(Failure { text, .. }) => print_stderr(&format!("warning: the backup may lack the last writes: {text}")),
+    }
+    Ok(())
+}
+
+fn announce_retention(Follow { keep_for, full_every, .. }: &Follow) {
+    let Some(keep_for) = keep_for else { return };
+    print_stderr(&format!("keeping restore points for {}", in_words(*keep_for)));
+    if keep_for < full_every {
+        let interval = in_words(*full_every);
+        print_stderr(&format!(
+            "warning: --keep-for is shorter than the {interval} between full backups; check its unit"
+        ));
+    }
 }
 
 /// Makes glibc return large buffers to the OS. By default, it raises its threshold for `mmap` after the first full
@@ -85,13 +115,19 @@ struct Follower<'a> {
     hold: Hold,
     /// The number of the latest task that has stored a restore point.
     established: Cell<Option<u64>>,
+    refusals: Refusals,
+    /// True after a signal.
+    is_stopping: watch::Sender<bool>,
     pause: Cell<Duration>,
 }
 
 impl Follower<'_> {
     /// Runs one task for each chain. A chain continues during its successor's full backup, so their periods overlap.
+    /// Succeeds once a restore point has all writes from before a signal.
     async fn run(&self) -> Result<(), Failure> {
-        let (mut last, mut tasks) = (self.last_point().await?, FuturesUnordered::new());
+        let chains = Chain::find_all(&self.target).await?;
+        let (mut last, mut tasks) = (self.last_point(&chains).await?, FuturesUnordered::new());
+        self.make_room(chains).await?;
         for number in 0..u64::MAX {
             let (guard, mut successor_due) = oneshot::channel();
             let store = last.as_ref().map_or_else(|| self.target.child(&chain::new_name()), |last| last.chain.clone());
@@ -101,7 +137,9 @@ impl Follower<'_> {
             loop {
                 tokio::select! {
                     biased;
-                    Some(result) = tasks.next() => result?,
+                    Some(result) = tasks.next() => if result? == End::Stopped {
+                        return Ok(());
+                    },
                     _ = &mut successor_due => break,
                 }
             }
@@ -110,8 +148,7 @@ impl Follower<'_> {
     }
 
     /// Returns the target's last restore point, if its chain is intact.
-    async fn last_point(&self) -> Result<Option<RestorePoint>, Failure> {
-        let chains = Chain::find_all(&self.target).await?;
+    async fn last_point(&self, chains: &[Chain]) -> Result<Option<RestorePoint>, Failure> {
         if chains.iter().any(|chain| chain.store.to_string() == self.target.to_string()) {
             return Err(Failure::new(Exit::Usage, format!("{} is a chain; pass its parent directory", self.target)));
         }
@@ -124,10 +161,34 @@ impl Follower<'_> {
         Ok(last.inspect_err(|failure| print_stderr(&format!("cannot continue {}: {}", chain.store, failure.text))).ok())
     }
 
-    /// Permanent errors before the first restore point indicate a wrong setup. All later errors are retried.
-    fn is_fatal(&self, failure: &Failure) -> bool {
-        self.established.get().is_none() && !failure.is_temporary() && failure.status != Some(StatusCode::GONE)
+    /// Applies `--keep-for` from the cluster's last stored restore point, because a full target accepts no new one.
+    async fn make_room(&self, chains: Vec<Chain>) -> Result<(), Failure> {
+        let Some(keep_for) = self.options.keep_for.filter(|_| chains.len() > 1) else { return Ok(()) };
+        let mark = take_mark(self).await?;
+        // A chain that was written with a fast clock must not expire its successors.
+        let is_past =
+            |chain: &Chain| chain.intact_until.is_some_and(|last| last.since(Moment::now()) <= CLOCK_TOLERANCE);
+        let own = chains.into_iter().filter(|chain| chain.is_of(mark.origin()) || chain.origin().is_none());
+        let own = Vec::from_iter(own);
+        if let Some(last) = own.iter().rfind(|chain| is_past(chain)) {
+            retention::delete_chains(&own, last, keep_for, self.options.every).await;
+        }
+        Ok(())
     }
+
+    /// Permanent errors before the first restore point indicate a wrong setup. Later ones are retried for a while.
+    fn is_fatal(&self, failure: &Failure) -> bool {
+        if self.established.get().is_none() { is_permanent(failure) } else { self.refusals.is_final(failure) }
+    }
+}
+
+/// The reason why the work on a chain has ended.
+#[derive(PartialEq, Eq)]
+enum End {
+    /// Another chain takes over.
+    Replaced,
+    /// The chain has a restore point that began after the signal.
+    Stopped,
 }
 
 /// The work on one chain.
@@ -145,32 +206,39 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    async fn run(self, last: Option<RestorePoint>) -> Result<(), Failure> {
+    async fn run(self, last: Option<RestorePoint>) -> Result<End, Failure> {
         let (follower, is_new, started) = (self.follower, last.is_none(), Instant::now());
         print_stderr(&format!("{} {}", if is_new { "starting" } else { "continuing" }, self.store));
         let (queue, queued) = mpsc::channel(uploads::MAX_QUEUED_FILES);
         // The queued restore points are stored even after a gap.
-        let result = tokio::select! {
-            (recorded, ()) = futures::future::join(self.record(last, queue), self.upload(queued)) => recorded,
-            damage = self.maintain() => Err(damage),
+        let work = futures::future::try_join(self.record(last, queue).map(Ok), self.upload(queued));
+        let (is_fatal, failure) = tokio::select! {
+            result = work => match result {
+                Ok((Ok(end), ())) => return Ok(end),
+                // A new chain can overcome the rejection of a stored cursor.
+                Ok((Err(failure), ())) => (is_new && follower.is_fatal(&failure), failure),
+                Err(unstored) => (is_permanent(&unstored), unstored),
+            },
+            damage = self.maintain() => (false, damage),
         };
-        let Err(failure) = result else { return Ok(()) };
         if is_new && !self.has_point.get() {
             // Retention deletes what remains.
             let _ = timeout(create::CLEANUP_TIMEOUT, retention::delete(&self.store)).await;
         }
-        if is_new && follower.is_fatal(&failure) {
-            return Err(failure);
+        if is_fatal {
+            // Supervisors do not restart a command after invalid arguments, and these have worked.
+            let is_mistaken = failure.exit == Exit::Usage && follower.established.get().is_some();
+            return Err(if is_mistaken { super::error(failure.text) } else { failure });
         }
         print_stderr(&format!("warning: {} has ended: {}", self.store, failure.text));
         let pause = if started.elapsed() > MAINTENANCE_INTERVAL { MIN_PAUSE } else { follower.pause.get() };
         follower.pause.set(MAX_PAUSE.min(pause * 2));
         sleep(pause).await;
-        Ok(())
+        Ok(End::Replaced)
     }
 
-    /// Queues change files until the chain overlaps its successor.
-    async fn record(&self, last: Option<RestorePoint>, queue: mpsc::Sender<Upload>) -> Result<(), Failure> {
+    /// Queues change files until the chain overlaps its successor, or the follower stops.
+    async fn record(&self, last: Option<RestorePoint>, queue: mpsc::Sender<Upload>) -> Result<End, Failure> {
         let follower = self.follower;
         let (mut recorder, base) = match last {
             Some(last) => (Recorder::resume(follower, queue, &last), last.point.base),
@@ -181,13 +249,17 @@ impl Task<'_> {
                 (recorder, base)
             }
         };
+        let mut signal = follower.is_stopping.subscribe();
         loop {
+            let is_stopping = *signal.borrow_and_update();
             let (started, is_last) = (Instant::now(), follower.established.get() > Some(self.number));
             let file = recorder.round(&base).await?;
-            if is_last {
-                return Ok(());
+            if is_stopping || is_last {
+                return Ok(if is_stopping { End::Stopped } else { End::Replaced });
             }
-            recorder.during(sleep_until(started + follower.options.every)).await?;
+            if recorder.during(timeout_at(started + follower.options.every, signal.changed())).await?.is_ok() {
+                continue;
+            }
             let age = Moment::now().since(Moment(base.received_ms));
             if self.has_point.get() && (age >= follower.options.full_every || file.number >= MAX_CHAIN_FILES) {
                 self.successor_guard.set(None);
@@ -215,18 +287,22 @@ impl Task<'_> {
         let manifest = copied?;
         manifest.check_sizes(&self.store.list().await?).map_err(|defect| defect.failure(&self.store))?;
         self.store.put(manifest::NAME, manifest.encode()?).await?;
-        let base = Base { cluster: cut.cluster, version: manifest.summary.version, received_ms };
+        let base = Base {
+            cluster: cut.cluster,
+            cluster_name: cut.cluster_name,
+            version: manifest.summary.version,
+            received_ms,
+        };
         self.unreported.set(Some((manifest.summary, cut.taken)));
         Ok(base)
     }
 
-    async fn upload(&self, mut queued: mpsc::Receiver<Upload>) {
-        let Follower { remote, options, established, .. } = self.follower;
+    async fn upload(&self, mut queued: mpsc::Receiver<Upload>) -> Result<(), Failure> {
+        let Follower { remote, options, established, refusals, .. } = self.follower;
         while let Some(upload) = queued.recv().await {
-            if let Err(Failure { text, .. }) = upload.store(&self.store).await {
-                return print_stderr(&format!("warning: {text}"));
-            }
+            upload.store(&self.store).await?;
             let Some(time) = upload.name.time else { continue };
+            refusals.clear();
             if !self.has_point.replace(true) {
                 established.update(|latest| latest.max(Some(self.number)));
                 // The credentials may not allow deletes. A marker next to a restore point has no meaning.
@@ -241,6 +317,7 @@ impl Task<'_> {
             // The next report replaces a lost one, and the cluster raises an alert if none arrives.
             let _ = timeout(REPORT_TIMEOUT, remote.send(report, Effect::Write)).await;
         }
+        Ok(())
     }
 
     /// Applies `--keep-for`. Returns if a file of the chain has disappeared.
@@ -255,12 +332,16 @@ impl Task<'_> {
                     return defect.failure(&self.store);
                 }
                 (Ok(current), Some(keep_for)) => {
-                    retention::delete_chains(target, &current, keep_for, options.every).await
+                    let delete = async |chains: Vec<Chain>| {
+                        retention::delete_chains(&chains, &current, keep_for, options.every).await;
+                        Ok(())
+                    };
+                    Chain::find_all(target).and_then(delete).await
                 }
                 (result, _) => result.map(drop),
             };
             if let Err(Failure { text, .. }) = result {
-                print_stderr(&format!("warning: cannot check or delete the chains in {target}: {text}"));
+                print_stderr(&format!("warning: cannot check the chains in {target}: {text}"));
             }
             sleep(options.keep_for.unwrap_or(Duration::MAX).clamp(MIN_PAUSE, MAINTENANCE_INTERVAL)).await;
         }

@@ -61,7 +61,8 @@ fn chain_document(chain: &Chain) -> Value {
     json!({
         "name": chain.store.name(),
         "location": chain.store.to_string(),
-        "cluster": chain.cluster,
+        "cluster": chain.origin().map(|origin| origin.id),
+        "cluster_name": chain.origin().and_then(|origin| origin.name),
         "state": chain.defect.as_ref().map_or("complete", Defect::state),
         "problem": chain.check().err().map(|failure| failure.text),
         "from": from.map(Moment::utc),
@@ -75,9 +76,22 @@ fn print_chains(output: &Output, chains: &[Chain]) -> Result<(), Failure> {
     let row = |chain: &Chain| {
         let (from, to) = chain.period().map(|(from, to)| (from.to_string(), to.to_string())).unzip();
         let (fields, size) = (chain_document(chain), json!(HumanBytes(chain.bytes).to_string()));
-        [&fields["name"], &fields["state"], &json!(from), &json!(to), &size, &fields["cluster"]].map(cell).to_vec()
+        [
+            &fields["name"],
+            &fields["state"],
+            &json!(from),
+            &json!(to),
+            &size,
+            &fields["cluster"],
+            &fields["cluster_name"],
+        ]
+        .map(cell)
+        .to_vec()
     };
-    output.table(&["chain", "state", "from", "to", "size", "cluster"], &chains.iter().map(row).collect::<Vec<_>>())?;
+    output.table(
+        &["chain", "state", "from", "to", "size", "cluster", "name"],
+        &chains.iter().map(row).collect::<Vec<_>>(),
+    )?;
     chains.iter().filter_map(|chain| chain.check().err()).for_each(|failure| print_stderr(&failure.text));
     Ok(())
 }
@@ -96,28 +110,44 @@ fn print_backups(output: &Output, backups: &[Value]) -> Result<(), Failure> {
 }
 
 pub(super) async fn verify(output: &Output, source: Store) -> Result<(), Failure> {
-    let (mut chains, mut lines) = (Vec::new(), Vec::new());
+    let (mut chains, mut lines, mut problems) = (Vec::new(), Vec::new(), Vec::new());
     for chain in Chain::find_all(&source).await? {
-        if !matches!(chain.defect, Some(Defect::NoRestorePoint)) {
-            chain.check()?;
-        }
-        let Some((from, to)) = chain.period() else {
+        if chain.is_incomplete() {
             print_stderr(&format!("skipping {}: it has no restore point", chain.store));
             continue;
-        };
-        RestorePoint::open((chain.store.clone(), to)).await?.verify_chain().await?;
-        lines.push(format!("verified {}: restore points from {from} to {to}", chain.store));
-        chains.push(chain_document(&chain));
+        }
+        match verify_chain(&chain).await {
+            Ok((from, to)) => {
+                lines.push(format!("verified {}: restore points from {from} to {to}", chain.store));
+                chains.push(chain_document(&chain));
+            }
+            Err(failure) => problems.push(failure.text),
+        }
     }
     let is_finished = |entry: &Entry| !matches!(entry.defect, Some(Defect::Incomplete));
     let mut result = json!({});
-    if chains.is_empty() || catalog::entries(&source).await?.iter().any(is_finished) {
-        let (store, summary) = verify_backup(source).await?;
-        lines.insert(0, format!("verified {store}: {}", describe(&summary)));
-        result = document(&store, Some(&summary));
+    if (chains.is_empty() && problems.is_empty()) || catalog::entries(&source).await?.iter().any(is_finished) {
+        match verify_backup(source).await {
+            Ok((store, summary)) => {
+                lines.insert(0, format!("verified {store}: {}", describe(&summary)));
+                result = document(&store, Some(&summary));
+            }
+            Err(failure) => problems.push(failure.text),
+        }
     }
     result["chains"] = chains.into();
-    output.show(&result, &lines.join("\n"))
+    if !lines.is_empty() {
+        output.show(&result, &lines.join("\n"))?;
+    }
+    if problems.is_empty() { Ok(()) } else { Err(error(problems.join("; "))) }
+}
+
+/// Returns the period that the chain can restore.
+async fn verify_chain(chain: &Chain) -> Result<(Moment, Moment), Failure> {
+    chain.check()?;
+    let (from, to) = chain.period().ok_or_else(|| Defect::NoRestorePoint.failure(&chain.store))?;
+    RestorePoint::open((chain.store.clone(), to)).await?.verify_chain().await?;
+    Ok((from, to))
 }
 
 async fn verify_backup(source: Store) -> Result<(Store, Summary), Failure> {

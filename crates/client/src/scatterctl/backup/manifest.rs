@@ -1,5 +1,6 @@
 //! The manifest, which lists a backup's files. A backup is complete once it has a manifest.
 
+use super::origin::Origin;
 use super::store::{Listing, Store};
 use super::{data_file, error, sha256};
 use crate::error::Failure;
@@ -15,6 +16,8 @@ pub(super) const PLAIN_FORMAT: u64 = 1;
 pub(super) const MAX_BYTES: u64 = 256 << 20;
 /// The maximum length of a cluster ID, and of the description of damage, which can quote the damaged file.
 const MAX_TEXT: usize = 300;
+/// The maximum length of a cluster name.
+const MAX_NAME_BYTES: usize = 64 << 10;
 
 #[derive(Serialize)]
 pub(super) struct Manifest {
@@ -27,6 +30,8 @@ pub(super) struct Manifest {
 #[derive(Serialize, Deserialize, Clone)]
 pub(super) struct Summary {
     pub(super) cluster: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) cluster_name: Option<String>,
     /// The version of the cut. No key in the backup has a higher one.
     pub(super) version: u64,
     pub(super) time: Time,
@@ -36,6 +41,10 @@ pub(super) struct Summary {
 }
 
 impl Summary {
+    pub(super) fn origin(&self) -> Origin<'_> {
+        Origin { id: &self.cluster, name: self.cluster_name.as_deref() }
+    }
+
     /// Returns true if this backup has less than half the keys of `other`, which suggests a loss of data.
     pub(super) const fn has_collapsed_from(&self, other: &Self) -> bool {
         self.keys < other.keys.div_ceil(2)
@@ -146,6 +155,9 @@ impl Manifest {
         // The summary is parsed separately, because `flatten` would keep all unknown fields in memory.
         let Files { files } = serde_json::from_slice(bytes).map_err(damaged)?;
         let manifest = Self { format, summary: serde_json::from_slice(bytes).map_err(damaged)?, files };
+        if manifest.summary.cluster_name.as_ref().is_some_and(|name| name.len() > MAX_NAME_BYTES) {
+            return Err(Defect::damaged(NAME, "its cluster name is too long"));
+        }
         if manifest.summary.cluster.len() > MAX_TEXT {
             return Err(Defect::damaged(NAME, "its cluster ID is too long"));
         }
@@ -196,7 +208,14 @@ mod tests {
     use super::*;
 
     fn encoded(name: &str, keys: u64, uncompressed_bytes: u64) -> Vec<u8> {
-        let summary = Summary { cluster: "c".into(), version: 7, time: Time(SystemTime::now()), keys: 1, bytes: 0 };
+        let summary = Summary {
+            cluster: "c".into(),
+            cluster_name: None,
+            version: 7,
+            time: Time(SystemTime::now()),
+            keys: 1,
+            bytes: 0,
+        };
         let files = vec![FileEntry { name: name.into(), keys, uncompressed_bytes, ..FileEntry::default() }];
         Manifest { format: FORMAT, summary, files }.encode().unwrap()
     }

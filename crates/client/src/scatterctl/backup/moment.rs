@@ -60,7 +60,25 @@ pub(super) enum When {
     Latest,
 }
 
+/// The start of a period on the command line.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Start {
+    pub(super) when: When,
+    /// True if the same text means a later time in a later run.
+    pub(super) is_relative: bool,
+}
+
+impl Start {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        Ok(Self { when: When::parse(text)?, is_relative: text.trim().ends_with("ago") })
+    }
+}
+
 impl When {
+    pub(super) const fn or(self, latest: Moment) -> Moment {
+        if let Self::At(time) = self { time } else { latest }
+    }
+
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         match text.trim() {
             "latest" => Ok(Self::Latest),

@@ -36,8 +36,7 @@ impl RestorePoint {
         let listing = chain.list().await?;
         let (files, absent) = (Files::new(&listing), || error(format!("{chain} has no restore point at {time}")));
         let file = files.names().find(|name| name.time == Some(time)).ok_or_else(absent)?;
-        let (point, _) = change_file::decode(&chain, file, &chain.get(&file.to_string(), MAX_BYTES).await?)?;
-        let point = point.filter(|point| !point.cursors.is_empty()).ok_or_else(absent)?;
+        let point = change_file::read_point(&chain, file).await?;
         let manifest = catalog::read_manifest(&chain, &listing).await.map_err(|defect| defect.failure(&chain))?;
         if point.base.cluster != manifest.summary.cluster || point.base.version != manifest.summary.version {
             return Err(Defect::damaged(manifest::NAME, "it belongs to another chain").failure(&chain));
@@ -52,46 +51,92 @@ impl RestorePoint {
 
     /// Checks every file of the chain, including those of other branches and later restore points.
     pub(super) async fn verify_chain(&self) -> Result<(), Failure> {
-        self.read(&[Selection::default()], self.files.names().collect(), |_| Ok(())).await
+        let everything = [Selection::default()];
+        self.read_base(&everything, |_| Ok(())).await?;
+        self.read_changes(&Vec::from_iter(self.files.names()), (0, 0), &everything, |_| Ok(())).await
     }
 
     /// Returns the last row of each key that any of the selections matches. All files are checked on the way.
     pub(super) async fn replay(&self, selections: &[Selection]) -> Result<Run, Failure> {
-        let path = self.files.path_to(self.file).map_err(|defect| defect.failure(&self.chain))?;
-        let mut sorter = Sorter::new(MAX_BUFFER_BYTES);
-        self.read(selections, path, |row| sorter.push(row).map_err(temporary_error)).await?;
+        self.replay_through(self.point.version, selections).await
+    }
+
+    /// Like [`Self::replay`], but ends at a version between the full backup and the restore point.
+    pub(super) async fn replay_through(&self, version: u64, selections: &[Selection]) -> Result<Run, Failure> {
+        let (path, mut sorter) = (self.path()?, Sorter::new(MAX_BUFFER_BYTES));
+        let mut push = |row| sorter.push(row).map_err(temporary_error);
+        self.read_base(selections, &mut push).await?;
+        self.read_changes(&path, (self.point.base.version, version), selections, push).await?;
         sorter.finish().map_err(temporary_error)
     }
 
-    async fn read(
+    /// Visits the changes since the last restore point up to `time`, or else since the full backup. Returns the
+    /// version and time of that start.
+    pub(super) async fn changes_since(
+        &self,
+        time: Moment,
+        selections: &[Selection],
+        visit: impl FnMut(Row) -> Result<(), Failure>,
+    ) -> Result<(u64, Moment), Failure> {
+        let (path, base) = (self.path()?, &self.point.base);
+        let mut earlier =
+            path.iter().enumerate().filter_map(|(at, name)| Some((at, name.time.filter(|it| *it <= time)?)));
+        let (version, start) = match earlier.next() {
+            Some((at, start)) => (change_file::read_point(&self.chain, path[at]).await?.version, start),
+            None => (base.version, Moment(base.received_ms)),
+        };
+        // The files up to the restore point before the start were complete when the start's mark was taken.
+        let files = &path[..earlier.next().map_or(path.len(), |(at, _)| at)];
+        self.read_changes(files, (version, self.point.version), selections, visit).await?;
+        Ok((version, start))
+    }
+
+    /// Returns the restore point's change files, newest first.
+    fn path(&self) -> Result<Vec<Name>, Failure> {
+        self.files.path_to(self.file).map_err(|defect| defect.failure(&self.chain))
+    }
+
+    async fn read_base(
         &self,
         selections: &[Selection],
-        changes: Vec<Name>,
         mut visit: impl FnMut(Row) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (chain, base, bar) = (&self.chain, &self.point.base, progress("reading", None));
-        let mut visit_all = |rows: Vec<Row>| {
-            bar.inc(rows.len() as u64);
-            let is_selected = |row: &Row| selections.iter().any(|selection| row.key().starts_with(&selection.from));
-            rows.into_iter().filter(is_selected).try_for_each(&mut visit)
-        };
+        let (chain, bar) = (&self.chain, progress("reading", None));
         let files = self.manifest.files.iter().filter(|file| selections.iter().any(|it| it.may_match(file)));
         let mut contents = fetch(chain, files.clone().map(|file| file.name.clone()));
         for file in files {
             let frames = contents.try_next().await?.unwrap_or_default();
-            let rows = data_file::decode(frames, file, |line, _| line.into_row(base.received_ms));
-            visit_all(rows.map_err(|why| Defect::damaged(&file.name, why).failure(chain))?)?;
-        }
-        // Groups deliver independently, so any file can hold changes from both sides of a mark.
-        let period = Period { after: Version(base.version), through: Version(self.point.version) };
-        let mut contents = fetch(chain, changes.iter().map(Name::to_string));
-        for name in &changes {
-            let (_, mut rows) = change_file::decode(chain, *name, &contents.try_next().await?.unwrap_or_default())?;
-            rows.retain(|row| period.contains(Version(row.version)));
-            visit_all(rows)?;
+            let rows = data_file::decode(frames, file, |line, _| line.into_row(self.point.base.received_ms));
+            let rows = rows.map_err(|why| Defect::damaged(&file.name, why).failure(chain))?;
+            bar.inc(rows.len() as u64);
+            rows.into_iter().filter(|row| is_selected(row, selections)).try_for_each(&mut visit)?;
         }
         Ok(())
     }
+
+    async fn read_changes(
+        &self,
+        files: &[Name],
+        (after, through): (u64, u64),
+        selections: &[Selection],
+        mut visit: impl FnMut(Row) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (chain, bar) = (&self.chain, progress("reading", None));
+        // Groups deliver independently, so any file can hold changes from both sides of a mark.
+        let period = Period { after: Version(after), through: Version(through) };
+        let is_wanted = |row: &Row| period.contains(Version(row.version)) && is_selected(row, selections);
+        let mut contents = fetch(chain, files.iter().map(Name::to_string));
+        for name in files {
+            let (_, rows) = change_file::decode(chain, *name, &contents.try_next().await?.unwrap_or_default())?;
+            bar.inc(rows.len() as u64);
+            rows.into_iter().filter(is_wanted).try_for_each(&mut visit)?;
+        }
+        Ok(())
+    }
+}
+
+fn is_selected(row: &Row, selections: &[Selection]) -> bool {
+    selections.iter().any(|selection| row.key().starts_with(&selection.from))
 }
 
 fn fetch(chain: &Store, names: impl Iterator<Item = String>) -> impl Stream<Item = Result<Bytes, Failure>> + Unpin {

@@ -289,10 +289,12 @@ async fn choose_point(source: &Store, at: Option<When>) -> Result<Option<(Store,
     if let Some(doubt) = timeline.doubt().filter(|_| !is_clear) {
         return Err(error(format!("{doubt}; name the chain or backup to restore")));
     }
-    match at.unwrap_or(When::Latest) {
-        When::Latest if !timeline.ends_with_chain() => Ok(None),
-        when => timeline.choose(when, Side::Before).map(Some),
-    }
+    let point = match at.unwrap_or(When::Latest) {
+        When::Latest if !timeline.ends_with_chain() => None,
+        when => Some(timeline.choose(when, Side::Before)?),
+    };
+    timeline.warn_of_damage();
+    Ok(point)
 }
 
 async fn version_of(pacer: &Pacer<'_>, key: &[u8]) -> Result<Option<u64>, Failure> {
@@ -348,7 +350,8 @@ mod tests {
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
         for (version, now, expected) in [(10, 150, 3750), (9000, 150, 12_650), (100, 20, 3700)] {
             let version = microseconds(at(version));
-            let backup = Summary { cluster: String::new(), version, time: Time(at(100)), keys: 0, bytes: 0 };
+            let backup =
+                Summary { cluster: String::new(), cluster_name: None, version, time: Time(at(100)), keys: 0, bytes: 0 };
             assert_eq!(version_floor(&backup, at(now)), microseconds(at(expected)));
         }
     }

@@ -33,7 +33,7 @@ pub(super) async fn expired(
         entry.summary.as_ref().is_some_and(|old| {
             // The order is total, so two concurrent runs never delete each other's backups.
             let is_older = (old.version, entry.store.name().as_str()) < (new.version, name);
-            is_older && entry.defect.is_none() && old.cluster == new.cluster && (new.keys > 0 || old.keys == 0)
+            is_older && entry.defect.is_none() && old.origin().matches(new.origin()) && (new.keys > 0 || old.keys == 0)
         })
     };
     let mut older: Vec<_> = entries.iter().filter(is_superseded).collect();
@@ -53,22 +53,18 @@ pub(super) async fn expired(
 }
 
 /// Deletes the chains that are not needed to go back by `keep_for` from the last restore point of `current`.
-pub(super) async fn delete_chains(
-    target: &Store,
-    current: &Chain,
-    keep_for: Duration,
-    every: Duration,
-) -> Result<(), Failure> {
-    for chain in expired_chains(&Chain::find_all(target).await?, current, keep_for, every) {
-        mark_and_delete(&chain).await?;
-        print_stderr(&format!("deleted {chain}"));
+pub(super) async fn delete_chains(chains: &[Chain], current: &Chain, keep_for: Duration, every: Duration) {
+    for chain in expired_chains(chains, current, keep_for, every) {
+        match mark_and_delete(&chain).await {
+            Ok(()) => print_stderr(&format!("deleted {chain}")),
+            Err(Failure { text, .. }) => print_stderr(&format!("warning: cannot apply --keep-for: {text}")),
+        }
     }
-    Ok(())
 }
 
 fn expired_chains(chains: &[Chain], current: &Chain, keep_for: Duration, every: Duration) -> Vec<Store> {
-    let Some(now) = current.intact_until else { return Vec::new() };
-    let own = chains.iter().filter(|chain| chain.cluster == current.cluster);
+    let Some((now, origin)) = current.intact_until.zip(current.origin()) else { return Vec::new() };
+    let own = chains.iter().filter(|chain| chain.is_of(origin));
     let mut times: Vec<_> = own.clone().flat_map(|chain| &chain.times).copied().filter(|time| *time <= now).collect();
     times.sort_unstable();
     let mut age = Duration::ZERO;
@@ -81,10 +77,10 @@ fn expired_chains(chains: &[Chain], current: &Chain, keep_for: Duration, every: 
     let intact = own.filter(|chain| chain.defect.is_none());
     let oldest_needed = intact.map(Chain::first).filter(|first| is_old(*first)).max().flatten();
     let is_expired = |chain: &&Chain| match chain.defect {
-        Some(Defect::NoRestorePoint) if chain.cluster.is_none() || chain.cluster == current.cluster => {
+        Some(Defect::NoRestorePoint) if !chain.is_foreign_to(current) => {
             chain.last_progress.and_then(|time| time.elapsed().ok()) > Some(ABANDONED_AFTER)
         }
-        _ => chain.cluster == current.cluster && is_old(chain.last()) && chain.first() < oldest_needed,
+        _ => chain.is_of(origin) && is_old(chain.last()) && chain.first() < oldest_needed,
     };
     chains.iter().filter(is_expired).map(|chain| chain.store.clone()).collect()
 }

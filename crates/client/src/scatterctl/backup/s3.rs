@@ -1,4 +1,4 @@
-//! The operations on an S3 bucket. Each is safe to repeat, and is retried during an outage.
+//! The operations on an S3 bucket. Each is retried during an outage.
 
 mod environment;
 mod retry;
@@ -6,6 +6,7 @@ mod transport;
 mod xml;
 
 pub(super) use environment::connect;
+pub(super) use retry::is_temporary;
 
 use bytes::Bytes;
 use object_store::aws::AmazonS3;
@@ -25,6 +26,13 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) async fn put(&self, path: &Path, bytes: Bytes) -> Result<()> {
+        let Err(error) = self.upload(path, &bytes).await else { return Ok(()) };
+        // A bucket that forbids overwrites refuses the repetition of an upload whose reply was lost.
+        let is_stored = !is_temporary(&error) && self.get(path, bytes.len() as u64).await.is_ok_and(|it| it == bytes);
+        if is_stored { Ok(()) } else { Err(error) }
+    }
+
+    async fn upload(&self, path: &Path, bytes: &Bytes) -> Result<()> {
         if !self.sends_checksums.load(Relaxed) {
             match retry(self.max_attempts, || self.plain.put(path, bytes.clone().into())).await {
                 Err(error) if demands_checksum(&error) => self.sends_checksums.store(true, Relaxed),

@@ -4,6 +4,7 @@ use super::{blocking, error, folder, s3};
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
 use object_store::path::Path as ObjectPath;
+use reqwest::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
@@ -76,7 +77,7 @@ impl Store {
                 blocking(move || folder::put(&dir, &file, &bytes)).await.map_err(self.failed("write", name))
             }
             Self::S3 { client, prefix, .. } => {
-                client.put(&prefix.join(name), bytes.into()).await.map_err(self.failed("write", name))
+                client.put(&prefix.join(name), bytes.into()).await.map_err(self.s3_failed("write", name))
             }
         }
     }
@@ -86,7 +87,9 @@ impl Store {
             Self::Folder(path) => {
                 Ok(blocking(move || folder::get(&path, max_bytes)).await.map_err(self.failed("read", name))?.into())
             }
-            Self::S3 { client, prefix, .. } => client.get(&prefix, max_bytes).await.map_err(self.failed("read", name)),
+            Self::S3 { client, prefix, .. } => {
+                client.get(&prefix, max_bytes).await.map_err(self.s3_failed("read", name))
+            }
         }
     }
 
@@ -98,7 +101,7 @@ impl Store {
                 blocking(move || folder::delete(&dir, &file)).await.map_err(self.failed("delete", name))
             }
             Self::S3 { client, prefix, .. } => {
-                client.delete(&prefix.join(name)).await.map_err(self.failed("delete", name))
+                client.delete(&prefix.join(name)).await.map_err(self.s3_failed("delete", name))
             }
         }
     }
@@ -108,13 +111,21 @@ impl Store {
         match self.clone() {
             Self::Folder(dir) => blocking(move || folder::list(&dir)).await.map_err(self.failed("list", "")),
             Self::S3 { client, prefix, .. } => {
-                let found = client.list(&prefix).await.map_err(self.failed("list", ""))?;
+                let found = client.list(&prefix).await.map_err(self.s3_failed("list", ""))?;
                 let name = |path: &ObjectPath| path.filename().unwrap_or_default().to_owned();
                 let files = found.objects.iter().map(|object| {
                     (name(&object.location), FileInfo { bytes: object.size, modified: object.last_modified.into() })
                 });
                 Ok(Listing { directories: found.common_prefixes.iter().map(name).collect(), files: files.collect() })
             }
+        }
+    }
+
+    /// Gives an outage a status, so that [`Failure::is_temporary`] tells it from a refusal.
+    fn s3_failed(&self, action: &str, name: &str) -> impl Fn(object_store::Error) -> Failure {
+        move |cause| {
+            let status = s3::is_temporary(&cause).then_some(StatusCode::SERVICE_UNAVAILABLE);
+            Failure { status, ..self.failed(action, name)(cause) }
         }
     }
 

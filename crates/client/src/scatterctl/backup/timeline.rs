@@ -3,12 +3,12 @@
 use super::catalog::{self, MAX_CANDIDATES};
 use super::chain::Chain;
 use super::error;
-use super::manifest::Defect;
+use super::manifest::{Defect, Summary};
 use super::moment::{CLOCK_TOLERANCE, Moment, When};
+use super::origin::Origin;
 use super::store::Store;
 use crate::error::Failure;
 use crate::output::print_stderr;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A cluster's last restore point also serves the times up to this long after it, such as the moment of a disaster.
@@ -47,33 +47,62 @@ impl Timeline {
         // The time of a full backup is rounded down to seconds.
         let ends =
             self.backups.iter().filter_map(|entry| Some(entry.summary.as_ref()?.time.0 + Duration::from_secs(1)));
-        !self.chains.is_empty() && self.last().map(Moment::system_time) >= ends.max()
+        let is_unknown = |chain: &Chain| chain.times.is_empty() && matches!(chain.defect, Some(Defect::Unreadable(_)));
+        self.chains
+            .last()
+            .is_some_and(|newest| is_unknown(newest) || self.last().map(Moment::system_time) >= ends.max())
     }
 
     /// Returns true if all data up to `time` is of one cluster, which therefore has replaced no other.
     pub(super) fn has_one_cluster_until(&self, time: Moment) -> bool {
         let backups = self.backups.iter().filter_map(|entry| entry.summary.as_ref());
-        let backups = backups.filter(|backup| backup.time.0 <= time.system_time()).map(|backup| Some(&backup.cluster));
+        let backups = backups.filter(|backup| backup.time.0 <= time.system_time()).map(Summary::origin);
         let chains = self.chains.iter().filter(|chain| chain.first().is_some_and(|first| first <= time));
-        BTreeSet::from_iter(chains.map(|chain| chain.cluster.as_ref()).chain(backups)).len() <= 1
+        let mut seen = Vec::new();
+        chains.filter_map(Chain::origin).chain(backups).filter(|origin| is_new(&mut seen, *origin)).count() <= 1
     }
 
     /// Describes the candidates if they belong to several clusters. The newest can then be of an empty replacement.
     pub(super) fn doubt(&self) -> Option<String> {
         let backups = self.backups.iter().filter_map(|entry| {
-            entry.summary.as_ref().map(|summary| (&entry.store, summary.cluster.as_str(), String::from(summary.time)))
+            entry.summary.as_ref().map(|summary| (&entry.store, summary.origin(), String::from(summary.time)))
         });
-        let chains =
-            self.chains.iter().filter(|chain| chain.cluster.is_some() || chain.last().is_some()).map(|chain| {
-                let period =
-                    chain.period().map_or_else(|| "unusable".to_owned(), |(from, to)| format!("{from} to {to}"));
-                (&chain.store, chain.cluster.as_deref().unwrap_or("unknown"), period)
-            });
-        let mut clusters = BTreeSet::new();
-        let latest = backups.chain(chains).rev().filter(|(_, cluster, _)| clusters.insert(*cluster));
+        let chains = self.chains.iter().filter_map(|chain| {
+            let period = chain.period().map_or_else(|| "unusable".to_owned(), |(from, to)| format!("{from} to {to}"));
+            Some((&chain.store, chain.origin()?, period))
+        });
+        let mut seen = Vec::new();
+        let latest = backups.chain(chains).rev().filter(|(_, origin, _)| is_new(&mut seen, *origin));
         let latest = latest.map(|(store, cluster, time)| format!("{store} (cluster {cluster}, {time})"));
         let latest: Vec<_> = latest.take(MAX_CANDIDATES).collect();
         (latest.len() > 1).then(|| format!("{} has data of several clusters: {}", self.source, latest.join(", ")))
+    }
+
+    /// Refuses a target in which a cluster and a renamed copy of it have restore points since `start`. Each would
+    /// accept the other's cursors.
+    pub(super) fn check_names(&self, start: When) -> Result<(), Failure> {
+        let recent = self.chains.iter().filter(|chain| chain.last().map(When::At) >= Some(start));
+        let origins = Vec::from_iter(recent.filter_map(Chain::origin));
+        let has_copy = origins.iter().any(|one| origins.iter().any(|other| one.id == other.id && !one.matches(*other)));
+        self.doubt().filter(|_| has_copy).map_or(Ok(()), |doubt| Err(error(format!("{doubt}; name the chain to use"))))
+    }
+
+    pub(super) fn warn_of_damage(&self) {
+        for failure in self.chains.iter().filter(|chain| !chain.is_incomplete()).filter_map(|it| it.check().err()) {
+            print_stderr(&format!("warning: {}", failure.text));
+        }
+    }
+
+    /// Fails if damage affects the last restore point. Falling back to an earlier one would lose writes silently.
+    fn check_end(&self) -> Result<(), Failure> {
+        let Some(newest) = self.chains.iter().rfind(|chain| !chain.is_incomplete()) else { return Ok(()) };
+        match self.chains.iter().filter_map(|chain| chain.intact_until).max() {
+            Some(intact) if newest.last().is_some_and(|last| last <= intact) => Ok(()),
+            Some(intact) => {
+                newest.check().map_err(|it| error(format!("{}; the last intact restore point is {intact}", it.text)))
+            }
+            None => newest.check(),
+        }
     }
 
     /// Returns the chain and the time of a restore point.
@@ -81,8 +110,7 @@ impl Timeline {
         let time = match when {
             When::At(time) => time,
             When::Latest => {
-                let newest = self.chains.iter().rfind(|chain| !matches!(chain.defect, Some(Defect::NoRestorePoint)));
-                newest.map_or(Ok(()), Chain::check)?;
+                self.check_end()?;
                 let last = self.last().ok_or_else(|| self.no_point(Moment::now()))?;
                 // A chain that was written with a fast clock would hide its successors.
                 if self.chains.len() > 1 && last.since(Moment::now()) > CLOCK_TOLERANCE {
@@ -105,7 +133,7 @@ impl Timeline {
             covering.iter().try_for_each(|chain| chain.check())?;
             return Err(self.no_point(time));
         };
-        if let Some(doubt) = self.doubt().filter(|_| covering.iter().any(|other| other.cluster != chain.cluster)) {
+        if let Some(doubt) = self.doubt().filter(|_| covering.iter().any(|other| other.is_foreign_to(chain))) {
             return Err(error(format!("{doubt}; name the chain to use")));
         }
         let distance = time.since(point).max(point.since(time));
@@ -121,7 +149,7 @@ impl Timeline {
 
     fn covers(&self, chain: &Chain, time: Moment, side: Side) -> bool {
         let Some((first, last)) = chain.first().zip(chain.last()) else { return false };
-        let is_final = self.chains.iter().all(|other| other.cluster != chain.cluster || other.last() <= Some(last));
+        let is_final = self.chains.iter().all(|other| other.is_foreign_to(chain) || other.last() <= Some(last));
         first <= time && (time <= last || (side == Side::Before && is_final && time.since(last) <= MAX_OVERHANG))
     }
 
@@ -137,6 +165,16 @@ impl Timeline {
             (None, None) => format!("{} has no restore points; `scatterctl backup follow` records them", self.source),
         })
     }
+}
+
+/// Adds a cluster to `seen`. Returns false if it matches one of them.
+fn is_new<'a>(seen: &mut Vec<Origin<'a>>, origin: Origin<'a>) -> bool {
+    if let Some(known) = seen.iter_mut().find(|known| known.matches(origin)) {
+        known.name = known.name.or(origin.name);
+        return false;
+    }
+    seen.push(origin);
+    true
 }
 
 #[cfg(test)]

@@ -1,37 +1,39 @@
-//! `scatterctl backup undo`: compares the keys at two restore points, and writes the earlier state conditionally.
+//! `scatterctl backup undo`: announces the keys that changed in a period, and writes their earlier state conditionally.
+
+mod edge;
+mod period;
+mod plan;
 
 use super::arguments::Undo;
+use super::checkpoint::Checkpoint;
 use super::data_file::Selection;
-use super::follow::segment_path;
-use super::moment::{CLOCK_TOLERANCE, Moment, When};
-use super::replay::{BATCH_BYTES, RestorePoint};
-use super::sorter::{Reader, Row, Run};
+use super::moment::{Moment, When};
+use super::signals::Signals;
+use super::sorter::Row;
 use super::store::Store;
-use super::timeline::{Side, Timeline};
-use super::{error, prefix_bytes, temporary_error, unwritten};
+use super::{prefix_bytes, temporary_error, unwritten};
 use crate::data::set_bytes;
 use crate::error::{Exit, Failure};
 use crate::escape;
 use crate::keys::{Pacer, bulk_exit_code, key_count, printable, progress};
-use crate::output::{Output, print_stderr};
+use crate::output::{Output, confirm, print_stderr};
 use crate::remote::{Remote, any_key_path};
 use crate::response::{self, HttpResponse};
 use crate::server::Effect;
-use crate::watch::Connection;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use percent_encoding::percent_decode;
+use plan::{Difference, Plan};
+use reqwest::Method;
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
-use reqwest::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cell::Cell;
-use std::io;
-use std::time::Duration;
+use std::io::{self, IsTerminal as _};
 
 /// The number of keys that are read and written at once.
 const MAX_CONCURRENT_KEYS: usize = 32;
-/// The command waits until this long after `--to` for a restore point that follows it.
-const MAX_WAIT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The writes of an interrupted run are assumed to end within this time of its start.
+const MAX_RUN_MS: u64 = 86_400_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -39,6 +41,8 @@ enum Action {
     Delete,
     /// The key has changed after the period, or belongs to a session.
     Skip,
+    /// The key has a change that may lie on either side of `--from` or `--to`.
+    Doubt,
     /// The key already has its earlier state.
     None,
 }
@@ -49,124 +53,112 @@ impl Action {
             Self::Restore => "restore",
             Self::Delete => "delete",
             Self::Skip => "skip",
+            Self::Doubt => "doubt",
             Self::None => "none",
         }
     }
 }
 
+/// The checkpoint of a run that has not finished.
+#[derive(Serialize, Deserialize)]
+struct Unfinished {
+    started_ms: u64,
+    /// The options that state its period in absolute times.
+    period: String,
+}
+
 pub(super) async fn undo(remote: &Remote, output: &Output, options: Undo) -> Result<(), Failure> {
-    let [(from, before), (to, after)] = prepare(remote, &options).await.map_err(unwritten)?;
+    let (plan, mut checkpoint) = prepare(remote, &options).await.map_err(unwritten)?;
+    let Plan { from, to, .. } = plan;
+    let period = format!("--from {from} --to {to}");
+    let is_interactive = !options.yes && !options.dry_run && io::stdin().is_terminal() && io::stderr().is_terminal();
+    if announce(&plan, &options, &period).map_err(temporary_error).map_err(unwritten)? && is_interactive {
+        confirm("This also reverts the correct writes of that period.")?;
+    }
+    let (mut signals, is_first_run) = (Signals::install()?, checkpoint.load::<Unfinished>().is_err());
+    if !options.dry_run {
+        checkpoint.save(&Unfinished { started_ms: Moment::now().0, period: period.clone() }).await;
+    }
     let audit_note = Cell::new(Some(format!("undo from {} to {}", from.utc(), to.utc())));
-    let job = Job { pacer: Pacer::persistent(remote), output, dry_run: options.dry_run, audit_note };
-    let [restored, deleted, skipped, unchanged] =
-        job.run(&before, &after).await.map_err(|Failure { exit, text, .. }| {
-            let exit = if options.dry_run { exit } else { bulk_exit_code(exit) };
-            Failure::new(exit, format!("{text}; to continue, repeat the command with --from {from} --to {to}"))
-        })?;
+    let job = Job {
+        pacer: Pacer::persistent(remote),
+        output,
+        dry_run: options.dry_run,
+        audit_note,
+        has_written: Cell::new(false),
+    };
+    let result = signals.guard(job.run(&plan)).await;
+    let is_harmless = |failure: &Failure| failure.exit == Exit::Denied && is_first_run && !job.has_written.get();
+    if !options.dry_run && result.as_ref().err().is_none_or(is_harmless) {
+        checkpoint.remove();
+    }
+    let [restored, deleted, skipped, in_doubt, unchanged] = result.map_err(|Failure { exit, text, .. }| {
+        let exit = if options.dry_run { exit } else { bulk_exit_code(exit) };
+        Failure::new(exit, format!("{text}; to continue, repeat the command with {period}"))
+    })?;
     let document = json!({
         "from": from.utc(), "to": to.utc(), "dry_run": options.dry_run,
-        "restored": restored, "deleted": deleted, "skipped": skipped, "unchanged": unchanged,
+        "restored": restored, "deleted": deleted, "skipped": skipped, "in_doubt": in_doubt, "unchanged": unchanged,
     });
     let (restore, delete) = if options.dry_run { ("would restore", "delete") } else { ("restored", "deleted") };
     let counts = format!("{restore} {} and {delete} {}", key_count(restored), key_count(deleted));
     job.print(&document, &format!("{counts} that changed between {from} and {to}"))?;
-    if skipped == 0 {
-        return Ok(());
-    }
-    let text = format!("skipped {} with a later change or a session", key_count(skipped));
-    Err(Failure::new(Exit::ConditionFailed, text))
+    let doubt =
+        format!("a change that may lie outside the period; to revert that too, pass {period} --include-doubtful");
+    let left = [(skipped, "a later change or a session"), (in_doubt, &doubt)].into_iter().filter(|(keys, _)| *keys > 0);
+    let left = Vec::from_iter(left.map(|(keys, reason)| format!("skipped {} with {reason}", key_count(keys))));
+    if left.is_empty() { Ok(()) } else { Err(Failure::new(Exit::ConditionFailed, left.join("; "))) }
 }
 
-/// Returns the times and the selected keys of both restore points.
-async fn prepare(remote: &Remote, options: &Undo) -> Result<[(Moment, Run); 2], Failure> {
+async fn prepare(remote: &Remote, options: &Undo) -> Result<(Plan, Checkpoint), Failure> {
     let select = |prefix| prefix_bytes(prefix).map(|from| Selection { to: from.clone(), from });
     let selections = options.prefix.iter().map(Some).chain(options.prefix.is_empty().then_some(None)).map(select);
     let selections = selections.collect::<Result<Vec<_>, _>>()?;
-    if options.from >= options.to {
+    if options.from.when >= options.to {
         return Err(Failure::new(Exit::Usage, "--from must be earlier than --to"));
     }
+    let checkpoint = Checkpoint::for_undo(&selections, remote.url());
+    // By now, the same relative time may lie inside the damage. The run would then revert its predecessor's repairs.
+    if options.from.is_relative
+        && let Ok(Unfinished { started_ms, period }) = checkpoint.load()
+        && options.from.when < When::At(Moment(started_ms.saturating_add(MAX_RUN_MS)))
+    {
+        let text =
+            format!("an undo of these keys has not finished, so --from must be absolute; continue with {period}");
+        return Err(Failure::new(Exit::Usage, text));
+    }
     let source = Store::open(&options.source)?;
-    let from = RestorePoint::open(Timeline::read(&source).await?.choose(options.from, Side::Before)?).await?;
-    check_cluster(remote, &from).await?;
-    let to = end_point(&source, options.to).await?;
-    check_cluster(remote, &to).await?;
-    if from.point.version > to.point.version {
-        return Err(error(format!("the state at {} is newer than that at {}; check the clocks", from.time, to.time)));
-    }
-    Ok([(from.time, from.replay(&selections).await?), (to.time, to.replay(&selections).await?)])
+    let edges = period::edges(remote, &source, options, &selections).await?;
+    Ok((Plan::new(&source, edges, &selections, options.include_doubtful).await?, checkpoint))
 }
 
-/// Returns the restore point with exactly this time, or else the first one that has all writes before it.
-async fn end_point(source: &Store, end: When) -> Result<RestorePoint, Failure> {
-    let mut earliest = end;
-    loop {
-        let found = RestorePoint::open(wait_for(source, earliest).await?.choose(earliest, Side::After)?).await?;
-        // A mark that was in progress at that time can precede the last writes.
-        if !matches!(end, When::At(end) if found.point.requested_ms <= end.0 && end < found.time) {
-            return Ok(found);
-        }
-        earliest = When::At(Moment(found.time.0 + 1));
-    }
-}
-
-/// Reads the timeline. If `end` is recent, waits until the timeline reaches it.
-async fn wait_for(source: &Store, end: When) -> Result<Timeline, Failure> {
-    let mut notice = Some("waiting for the next restore point");
-    loop {
-        let (timeline, now) = (Timeline::read(source).await?, Moment::now());
-        let When::At(end) = end else { return Ok(timeline) };
-        if timeline.last().is_none_or(|last| last >= end) || now.since(end).max(end.since(now)) > MAX_WAIT {
-            return Ok(timeline);
-        }
-        notice.take().into_iter().for_each(print_stderr);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Versions have no meaning in another cluster. Only the cluster that has issued a cursor accepts it.
-async fn check_cluster(remote: &Remote, RestorePoint { point, chain, .. }: &RestorePoint) -> Result<(), Failure> {
-    let path = segment_path(0, point.cursors.len());
-    let first_event = async { Connection::open(remote, &path, Some(point.cursors[0].as_str())).await?.next().await };
-    match first_event.await {
-        // The gateway has accepted the cursor before it counts the segment's groups.
-        Err(failure) if failure.is_too_large() => Ok(()),
-        Err(failure) if failure.status == Some(StatusCode::BAD_REQUEST) => {
-            Err(error(format!("{chain} is of another cluster than {}; use `scatterctl restore --at`", remote.url())))
-        }
-        result => result.map(drop),
-    }
-}
-
-/// Returns the next keys that differ, each with its earlier and its later row.
-fn differences(before: &mut Reader<'_>, after: &mut Reader<'_>) -> io::Result<Vec<(Row, Row)>> {
-    let (mut pairs, mut bytes) = (Vec::new(), 0);
-    while bytes < BATCH_BYTES {
-        let Some(position) = before.head.iter().chain(&after.head).map(|row| &row.position).min().cloned() else {
-            break;
-        };
-        let take = |reader: &mut Reader<'_>| -> io::Result<Row> {
-            let row =
-                if reader.head.as_ref().is_some_and(|row| row.position == position) { reader.pop()? } else { None };
-            Ok(row.unwrap_or_else(|| Row { position: position.clone(), ..Row::default() }))
-        };
-        let (old, new) = (take(before)?, take(after)?);
-        if needs_undo(&old, &new) {
-            bytes += old.size() + new.size();
-            pairs.push((old, new));
+/// Prints the period and the numbers of keys. Returns true if there may be something to write.
+fn announce(plan: &Plan, options: &Undo, period: &str) -> io::Result<bool> {
+    let (mut differences, Moment(now_ms)) = (plan.differences()?, Moment::now());
+    let (mut restore, mut delete, mut doubt) = (0, 0, 0);
+    let mut unused = Vec::from_iter(options.prefix.iter().map(|prefix| prefix.as_encoded_bytes()));
+    while let batch = differences.next_batch()?
+        && !batch.is_empty()
+    {
+        for Difference { old, is_in_doubt, .. } in batch {
+            unused.retain(|prefix| !old.key().starts_with(prefix));
+            match (is_in_doubt, old.exists_at(now_ms)) {
+                (true, _) => doubt += 1,
+                (false, true) => restore += 1,
+                (false, false) => delete += 1,
+            }
         }
     }
-    Ok(pairs)
-}
-
-fn needs_undo(old: &Row, new: &Row) -> bool {
-    if old.value.is_none() {
-        return new.value.is_some() && !new.has_session;
+    let scope = if options.prefix.is_empty() { " in the whole cluster" } else { "" };
+    print_stderr(&format!("the period is {period}"));
+    print_stderr(&format!(
+        "found up to {} to restore and {delete} to delete{scope}, and {doubt} in doubt",
+        key_count(restore)
+    ));
+    for prefix in unused {
+        print_stderr(&format!("warning: no key that starts with `{}` has changed in the period", printable(prefix)));
     }
-    let end = |row: &Row| Moment(row.received_ms.saturating_add(row.ttl_ms.unwrap_or(0)));
-    let is_shortened = old.version != new.version && old.ttl_ms.is_some() && end(old).since(end(new)) > CLOCK_TOLERANCE;
-    // A renewed TTL stays, and so does a punctual expiry, whatever this host's clock says.
-    let is_same = old.value == new.value && old.meta == new.meta && old.ttl_ms.is_some() == new.ttl_ms.is_some();
-    is_shortened || !(is_same || (new.is_expiry && old.ttl_ms.is_some()))
+    Ok(restore + delete > 0)
 }
 
 struct Job<'a> {
@@ -175,29 +167,28 @@ struct Job<'a> {
     dry_run: bool,
     /// The description of the job, until the first write takes it to the server's audit log.
     audit_note: Cell<Option<String>>,
+    has_written: Cell<bool>,
 }
 
 impl Job<'_> {
     /// Returns the number of keys for each [`Action`].
-    async fn run(&self, before: &Run, after: &Run) -> Result<[u64; 4], Failure> {
-        let (mut before, mut after) =
-            (before.reader().map_err(temporary_error)?, after.reader().map_err(temporary_error)?);
-        let (mut counts, bar) = ([0; 4], progress("undoing", None));
+    async fn run(&self, plan: &Plan) -> Result<[u64; 5], Failure> {
+        let mut differences = plan.differences().map_err(temporary_error)?;
+        let (mut counts, bar) = ([0; 5], progress("undoing", None));
         loop {
-            let pairs = differences(&mut before, &mut after).map_err(temporary_error)?;
-            if pairs.is_empty() {
+            let batch = differences.next_batch().map_err(temporary_error)?;
+            if batch.is_empty() {
                 return Ok(counts);
             }
-            let mut actions =
-                stream::iter(&pairs).map(|(old, new)| self.revert(old, new)).buffered(MAX_CONCURRENT_KEYS);
-            for (old, _) in &pairs {
+            let mut actions = stream::iter(&batch).map(|key| self.revert(key)).buffered(MAX_CONCURRENT_KEYS);
+            for Difference { old, .. } in &batch {
                 let key = printable(old.key());
                 let action =
                     actions.try_next().await.map_err(|it| Failure::new(it.exit, format!("key {key}: {}", it.text)))?;
                 let action = action.unwrap_or(Action::None);
                 counts[action as usize] += 1;
                 bar.inc(1);
-                if action == Action::Skip || (self.dry_run && action != Action::None) {
+                if matches!(action, Action::Skip | Action::Doubt) || (self.dry_run && action != Action::None) {
                     let mut document = json!({ "action": action.name() });
                     set_bytes(&mut document, "key", old.key());
                     bar.suspend(|| self.print(&document, &format!("{:<7} {key}", action.name())))?;
@@ -206,7 +197,13 @@ impl Job<'_> {
         }
     }
 
-    async fn revert(&self, old: &Row, new: &Row) -> Result<Action, Failure> {
+    async fn revert(
+        &self,
+        Difference { old, new, is_in_doubt, has_later_write }: &Difference,
+    ) -> Result<Action, Failure> {
+        if *is_in_doubt {
+            return Ok(Action::Doubt);
+        }
         let (remote, key) = (self.pacer.remote, old.key());
         let current = match self.pacer.send(|| remote.data_of(Method::GET, key), Effect::Read).await {
             Err(failure) if failure.exit == Exit::NotFound => None,
@@ -216,7 +213,7 @@ impl Job<'_> {
         let value = old.value.as_ref().filter(|_| old.exists_at(now_ms));
         let (condition, expected) = match current {
             None if value.is_none() => return Ok(Action::None),
-            None if !new.exists_at(now_ms) => (IF_NONE_MATCH, "*".to_owned()),
+            None if !new.exists_at(now_ms) && !has_later_write => (IF_NONE_MATCH, "*".to_owned()),
             Some(current) if current.headers.contains_key("scatter-session") => return Ok(Action::Skip),
             Some(current) if response::version(&current.headers) == Some(new.version) => {
                 (IF_MATCH, format!("\"{}\"", new.version))
@@ -241,7 +238,7 @@ impl Job<'_> {
         };
         match self.pacer.send(request, Effect::Write).await {
             Err(failure) if matches!(failure.exit, Exit::ConditionFailed | Exit::NotFound) => Ok(Action::Skip),
-            result => result.map(|_| action),
+            result => result.inspect(|_| self.has_written.set(true)).map(|_| action),
         }
     }
 
@@ -257,18 +254,4 @@ impl Job<'_> {
 fn has_content(current: &HttpResponse, row: &Row) -> bool {
     let meta = current.headers.get("scatter-meta").map(|meta| meta.as_bytes()).unwrap_or_default();
     row.value.as_deref() == Some(&current.body[..]) && percent_decode(meta).eq(row.meta.iter().copied())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn shortened_ttls_are_undone_but_renewals_and_punctual_expiries_are_not() {
-        let old = Row { version: 1, value: Some(vec![1]), ttl_ms: Some(900_000), ..Row::default() };
-        let put = |ttl_ms| Row { version: 2, received_ms: 5000, ttl_ms: Some(ttl_ms), ..old.clone() };
-        let expiry = |received_ms| Row { version: 3, received_ms, is_expiry: true, ..Row::default() };
-        let results = [put(1000), expiry(6000), put(900_000), expiry(899_000)].map(|new| needs_undo(&old, &new));
-        assert_eq!(results, [true, true, false, false]);
-    }
 }

@@ -94,9 +94,9 @@ impl<'a> Recorder<'a> {
     pub(super) async fn round(&mut self, base: &Base) -> Result<Name, Failure> {
         let (follower, Moment(requested_ms)) = (self.follower, Moment::now());
         let mark = self.during(take_mark(follower)).await??;
-        let (boundaries, Mark { version, cluster, .. }) = (mark.boundaries(), mark);
-        if cluster != base.cluster {
-            return Err(gap(format!("the gateway now serves cluster {cluster} instead of {}", base.cluster)));
+        let (boundaries, version, cluster) = (mark.boundaries(), mark.version, mark.origin());
+        if !cluster.matches(base.origin()) {
+            return Err(gap(format!("the gateway now serves cluster {cluster} instead of {}", base.origin())));
         }
         self.last_time = next_time(self.last_time, Moment::now())?;
         if let Some(boundaries) = boundaries {

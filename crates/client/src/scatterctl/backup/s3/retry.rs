@@ -31,7 +31,7 @@ pub(super) async fn retry<T, F: Future<Output = object_store::Result<T>>>(
     }
 }
 
-fn is_temporary(error: &(dyn Error + 'static)) -> bool {
+pub(crate) fn is_temporary(error: &(dyn Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |&error| error.source());
     causes.any(|cause| cause.downcast_ref::<HttpError>().is_some_and(|cause| cause.kind() == TEMPORARY))
 }

@@ -158,6 +158,29 @@ fn undo_reverts_a_bad_deploy_across_a_gap_and_keeps_later_writes() {
 }
 
 #[test]
+fn undo_keeps_the_writes_around_a_period_between_two_restore_points() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (target, site) = (dir.path(), Site::start(1, &[]));
+    let command = site.command("backup follow --every 1h", target);
+    let mut follower = Process::start("follower", command, &site.cluster.dir().join("follower.log"));
+    wait::until_true("the follower has a restore point", || follower.output().contains("first restore point"));
+    let [from, to, _] =
+        [("early corrupt", "good"), ("corrupt new fixed", "bad"), ("fixed order", "later")].map(|(keys, value)| {
+            keys.split(' ').for_each(|key| _ = write(site.gateway, key, value));
+            let date = Command::new("date").arg("-Ins").output().expect("date runs");
+            String::from_utf8_lossy(&date.stdout).trim().to_owned()
+        });
+    assert!(follower.terminate().success());
+
+    let listed = site.expect(4, &format!("backup undo --from {from} --to {to}"), target);
+    let rows = scan_with_retries(site.gateway);
+    assert_eq!(["early", "fixed", "order"].map(|key| rows[key].as_str()), ["good", "later", "later"]);
+    // A follower that stalls for a second leaves keys in doubt.
+    assert!(rows["corrupt"] == "good" || listed.contains("doubt   corrupt"), "{listed}");
+    assert!(!rows.contains_key("new") || listed.contains("doubt   new"), "{listed}");
+}
+
+#[test]
 fn rollback_of_all_disks_ends_the_chain() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (target, mut site) = (dir.path(), Site::start(1, &[]));

@@ -1,0 +1,151 @@
+//! Compares the keys at both ends of the period.
+
+use super::edge::Edge;
+use crate::backup::chain::Chain;
+use crate::backup::data_file::Selection;
+use crate::backup::moment::{CLOCK_TOLERANCE, Moment};
+use crate::backup::replay::{BATCH_BYTES, RestorePoint};
+use crate::backup::sorter::{MAX_BUFFER_BYTES, Reader, Row, Run, Sorter};
+use crate::backup::store::Store;
+use crate::backup::temporary_error;
+use crate::error::Failure;
+use crate::output::print_stderr;
+use std::io;
+
+/// A key that has changed in the period, or may have.
+pub(super) struct Difference {
+    /// The rows around the period, if it is widened by the changes in doubt.
+    pub(super) old: Row,
+    pub(super) new: Row,
+    pub(super) is_in_doubt: bool,
+    /// True if the backup has a write after the period. For a deleted key, the cluster cannot tell that.
+    pub(super) has_later_write: bool,
+}
+
+pub(super) struct Plan {
+    pub(super) from: Moment,
+    pub(super) to: Moment,
+    /// The keys at the outer bounds of both edges, those at the inner bounds if they differ, and the later writes.
+    runs: [Option<Run>; 5],
+}
+
+impl Plan {
+    pub(super) async fn new(
+        source: &Store,
+        [from, to]: [Edge; 2],
+        selections: &[Selection],
+        includes_doubtful: bool,
+    ) -> Result<Self, Failure> {
+        let inner = async |edge: &Edge, version| {
+            if includes_doubtful || edge.earliest == edge.latest {
+                return Ok(None);
+            }
+            edge.point.replay_through(version, selections).await.map(Some)
+        };
+        let runs = [
+            Some(from.point.replay_through(from.earliest, selections).await?),
+            Some(to.point.replay_through(to.latest, selections).await?),
+            inner(&from, from.latest).await?,
+            inner(&to, to.earliest).await?,
+            Some(later_writes(source, &to, selections).await?),
+        ];
+        Ok(Self { from: from.time, to: to.time, runs })
+    }
+
+    /// Reads from the start. Only one result may be in use.
+    pub(super) fn differences(&self) -> io::Result<Differences<'_>> {
+        self.runs
+            .iter()
+            .map(|run| run.as_ref().map(Run::reader).transpose())
+            .collect::<io::Result<_>>()
+            .map(Differences)
+    }
+}
+
+/// Returns the keys that were written or deleted after the period, without their values.
+async fn later_writes(source: &Store, end: &Edge, selections: &[Selection]) -> Result<Run, Failure> {
+    let mut sorter = Sorter::new(MAX_BUFFER_BYTES);
+    for chain in Chain::find_all(source).await?.iter().filter(|chain| chain.is_of(end.point.point.base.origin())) {
+        let Some(last) = chain.intact_until.filter(|last| *last > end.time) else { continue };
+        let mut is_sorter_intact = true;
+        let visit = |row: Row| {
+            if row.version <= end.latest || row.is_expiry {
+                return Ok(());
+            }
+            sorter.push(Row { value: None, ..row }).inspect_err(|_| is_sorter_intact = false).map_err(temporary_error)
+        };
+        let read = async {
+            RestorePoint::open((chain.store.clone(), last)).await?.changes_since(end.time, selections, visit).await
+        };
+        if let Err(failure) = read.await {
+            if !is_sorter_intact {
+                return Err(failure);
+            }
+            print_stderr(&format!("warning: keys that were deleted again after --to may return: {}", failure.text));
+        }
+    }
+    sorter.finish().map_err(temporary_error)
+}
+
+pub(super) struct Differences<'a>(Vec<Option<Reader<'a>>>);
+
+impl Differences<'_> {
+    /// Returns an empty batch at the end.
+    pub(super) fn next_batch(&mut self) -> io::Result<Vec<Difference>> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES
+            && let [Some(old), Some(new), inner_old, inner_new, Some(later)] = self.next_key()?
+        {
+            let olds = [&old, inner_old.as_ref().unwrap_or(&old)];
+            let news = [&new, inner_new.as_ref().unwrap_or(&new)];
+            if olds.iter().any(|old| news.iter().any(|new| needs_undo(old, new))) {
+                let is_in_doubt = [olds, news].iter().any(|[outer, inner]| outer.version != inner.version);
+                // The end of a session deletes its keys, which is no decision of a later writer.
+                let has_later_write = later.version > 0 && !new.has_session;
+                bytes += old.size() + new.size();
+                batch.push(Difference { old, new, is_in_doubt, has_later_write });
+            }
+        }
+        Ok(batch)
+    }
+
+    /// Returns the next key's row in each run, or no rows at the end. An absent key has version 0.
+    fn next_key(&mut self) -> io::Result<[Option<Row>; 5]> {
+        let mut rows = [const { None }; 5];
+        let heads = self.0.iter().flatten().filter_map(|reader| reader.head.as_ref());
+        let Some(position) = heads.map(|row| &row.position).min().cloned() else { return Ok(rows) };
+        for (row, reader) in rows.iter_mut().zip(&mut self.0) {
+            *row = match reader {
+                Some(reader) if reader.head.as_ref().is_some_and(|head| head.position == position) => reader.pop()?,
+                Some(_) => Some(Row { position: position.clone(), ..Row::default() }),
+                None => None,
+            };
+        }
+        Ok(rows)
+    }
+}
+
+fn needs_undo(old: &Row, new: &Row) -> bool {
+    if old.value.is_none() {
+        return new.value.is_some() && !new.has_session;
+    }
+    let end = |row: &Row| Moment(row.received_ms.saturating_add(row.ttl_ms.unwrap_or(0)));
+    let is_shortened = old.version != new.version && old.ttl_ms.is_some() && end(old).since(end(new)) > CLOCK_TOLERANCE;
+    // A renewed TTL stays, and so does a punctual expiry, whatever this host's clock says.
+    let is_same = old.value == new.value && old.meta == new.meta && old.ttl_ms.is_some() == new.ttl_ms.is_some();
+    is_shortened || !(is_same || (new.is_expiry && old.ttl_ms.is_some()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shortened_ttls_are_undone_but_renewals_and_punctual_expiries_are_not() {
+        let old = Row { version: 1, value: Some(vec![1]), ttl_ms: Some(900_000), ..Row::default() };
+        let put = |ttl_ms| Row { version: 2, received_ms: 5000, ttl_ms: Some(ttl_ms), ..old.clone() };
+        let expiry = |received_ms| Row { version: 3, received_ms, is_expiry: true, ..Row::default() };
+        let results = [put(1000), expiry(6000), put(900_000), expiry(899_000)].map(|new| needs_undo(&old, &new));
+        assert_eq!(results, [true, true, false, false]);
+    }
+}

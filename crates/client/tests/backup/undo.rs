@@ -1,0 +1,98 @@
+//! `backup undo` with scripted changes. Their versions are far from the clock, so they tell no time.
+
+use crate::backup::follow::put;
+use crate::backup::mock::Fault::Hang;
+use crate::backup::{Setup, finish, signal};
+use serde_json::{Value, json};
+use std::fs::File;
+use std::io::Write as _;
+use std::os::fd::FromRawFd as _;
+use std::ptr::null_mut;
+use std::time::Duration;
+
+const WRITE: &str = "PUT /v1/kv/";
+
+fn delete(key: &str, version: u64) -> Value {
+    json!({ "key": key, "version": version, "deleted": "request" })
+}
+
+/// Returns the times of two restore points, between which `users/1` was deleted.
+async fn damage(setup: &Setup) -> [String; 2] {
+    let from = setup.follow_once("t").await;
+    setup.deliver(200, &[delete("users/1", 200)]);
+    let to = setup.follow_once("t").await;
+    setup.take_data();
+    [from, to]
+}
+
+#[tokio::test]
+async fn keys_in_doubt_at_either_end_are_listed_and_can_be_included() {
+    let setup = Setup::new().await;
+    let [first, _] = damage(&setup).await;
+    setup.deliver(300, &[delete("users/2", 300)]);
+    let third = setup.follow_once("t").await;
+    setup.deliver(400, &[delete("users/3", 400)]);
+    setup.follow_once("t").await;
+    setup.take_data();
+    let [from, to] = [first, third]
+        .map(|time| humantime::format_rfc3339(humantime::parse_rfc3339(&time).unwrap() + Duration::from_millis(1)));
+    let undo = format!("backup undo t --from {from} --to {to}");
+    setup.expect(4, &undo, "doubt   users/1\ndoubt   users/3\nrestored 1 key").await;
+    assert_eq!(Vec::from_iter(setup.take_data().into_keys()), [b"users/2"]);
+    setup.expect(0, &format!("{undo} --include-doubtful"), "restored 3 keys").await;
+}
+
+#[tokio::test]
+async fn key_that_was_deleted_again_after_the_period_stays_deleted() {
+    let setup = Setup::new().await;
+    let [from, to] = damage(&setup).await;
+    setup.deliver(300, &[put("users/1", 250), delete("users/1", 300)]);
+    setup.follow_once("t").await;
+    setup.take_data();
+    setup.expect(4, &format!("backup undo t --from {from} --to {to}"), "skip    users/1").await;
+}
+
+#[tokio::test]
+async fn interrupted_undo_continues_only_with_absolute_times() {
+    let setup = Setup::new().await;
+    let [from, to] = damage(&setup).await;
+    let period = format!("--from {from} --to {to}");
+    let run = |options: &str| setup.spawn("export TZ=UTC", &format!("backup undo t {options}"));
+    for (how, code) in [(libc::SIGKILL, None), (libc::SIGTERM, Some(1))] {
+        setup.inject(WRITE, &[Hang]);
+        let undo = run(&format!("--from {from} --to latest"));
+        setup.wait_for_faults().await;
+        signal(&undo, how);
+        finish(undo, code, &format!("{period}\nfound up to 1 key to restore")).await;
+        finish(run("--from '1h ago' --to latest"), Some(2), &period).await;
+    }
+    finish(run(&period), Some(0), "restored 1 key").await;
+    finish(run("--from '1h ago' --to latest"), Some(1), "before the first restore point").await;
+}
+
+#[tokio::test]
+async fn undo_warns_of_damage_that_it_may_miss() {
+    let setup = Setup::new().await;
+    let [from, _] = damage(&setup).await;
+    for warning in ["any later bad writes remain", "no key that starts with `usres/`"] {
+        setup.expect(0, &format!("backup undo t --from {from} --to latest --prefix usres/"), warning).await;
+    }
+}
+
+#[tokio::test]
+async fn undo_asks_on_a_terminal() {
+    let setup = Setup::new().await;
+    let [from, to] = damage(&setup).await;
+    for (option, answer, code) in [("", "no", 1), ("", "yes", 0), ("--yes", "no", 0)] {
+        let (mut keyboard, mut terminal) = (0, 0);
+        // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
+        let [mut keyboard, _terminal] = unsafe {
+            assert_eq!(libc::openpty(&raw mut keyboard, &raw mut terminal, null_mut(), null_mut(), null_mut()), 0);
+            [File::from_raw_fd(keyboard), File::from_raw_fd(terminal)]
+        };
+        writeln!(keyboard, "{answer}").unwrap();
+        let line = format!("backup undo t --from {from} --to {to} {option} <>/dev/fd/{terminal} 2>&0");
+        setup.expect(code, &line, "").await;
+        assert_eq!(setup.take_data().len(), usize::from(code == 0));
+    }
+}
