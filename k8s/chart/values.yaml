@@ -228,7 +228,7 @@ backup:
   follow:
     # Runs `scatterctl backup follow`, with or without the schedule. Like `backup.enabled`, it also allows restores.
     enabled: false
-    # How far back a restore can go. If empty, nothing is deleted.
+    # How far back a restore can go, in w, d, h or m (minutes). If empty, nothing is deleted.
     keepFor: 7d
     # More arguments for `scatterctl backup follow`, such as `--every=30s`.
     extraArgs: []
@@ -240,6 +240,12 @@ backup:
     class: ""
     # Name of an existing PersistentVolumeClaim to use instead.
     existingClaim: ""
+  # The follower and each restore job can have a volume for their temporary files. It is deleted with the pod.
+  scratch:
+    # Size of the volume: three times a chain's size, and at least 4Gi. If empty, the pods use an `emptyDir`.
+    size: ""
+    # Storage class. If empty, the cluster's default class is used.
+    class: ""
   s3:
     # Location of the backups, as s3://BUCKET/PREFIX. Give each cluster its own prefix.
     url: ""
@@ -269,6 +275,17 @@ backup:
   priorityClassName: ""
   # Like `node.merge`, for CronJob, Deployment, Job, PersistentVolumeClaim, ServiceAccount, NetworkPolicy,
   # PrometheusRule.
+  merge: {}
+
+# A pod that runs one command on a node's volume. It is only for `helm template`; see docs/how-to/disk-copies.md.
+maintenance:
+  # The pod of the node whose volume is mounted, such as scatter-node-1.
+  pod: ""
+  # The program and its arguments.
+  command: []
+  # An image with that program, such as busybox. If empty, the nodes' image is used, which has no shell.
+  image: ""
+  # Like `node.merge`, for Pod.
   merge: {}
 
 # TLS and authentication. An empty mode means the strictest mode on installation, and the current mode on upgrade.

@@ -117,6 +117,22 @@ def test_one_switch_runs_the_follower() -> None:
         assert same_host["labelSelector"] == policy
 
 
+def test_a_lost_host_does_not_block_an_existing_claim() -> None:
+    values = enabled(follow={"enabled": True}, volume={"existingClaim": "shared"})
+    for spec in (only(objects(values), "Deployment", "backup")["spec"]["template"]["spec"], *pods(values)):
+        assert list(spec["affinity"]["podAffinity"]) == ["preferredDuringSchedulingIgnoredDuringExecution"]
+
+
+def test_the_follower_and_restores_can_have_a_scratch_volume() -> None:
+    values = enabled(follow={"enabled": True}, scratch={"size": "9Gi", "class": "fast"})
+    backup, restore = pods(values)
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "9Gi"}}}
+    template = {"spec": {**claim, "storageClassName": "fast"}}
+    for spec in (only(objects(values), "Deployment", "backup")["spec"]["template"]["spec"], restore):
+        assert {"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}} in spec["volumes"]
+    assert {"name": "scratch", "emptyDir": {}} in backup["volumes"]
+
+
 def test_the_follower_gets_the_bucket_and_its_credentials() -> None:
     found = objects(Values(merge_values(SETS["s3"].values, FOLLOW)))
     pod = only(found, "Deployment", "backup")["spec"]["template"]["spec"]
@@ -136,6 +152,8 @@ def test_suspend_stops_the_follower_and_its_recording_rule(replicas: int) -> Non
     ("values", "error"),
     [
         (enabled(keep=-1), "keep"),
+        (enabled(scratch={"size": "large"}), "size"),
+        (enabled(scratch={"class": "fast"}), "needs backup.scratch.size"),
         (enabled(follow={"keepFor": "7"}), "keepFor"),
         (enabled(s3={"url": "bucket"}), "url"),
         (enabled(s3={"secret": "keys"}), "backup.s3.url is missing"),

@@ -111,6 +111,9 @@ backup:
     size: 50Gi
     class: ''
     existingClaim: ''
+  scratch:
+    size: ''
+    class: ''
   s3:
     url: ''
     region: ''
@@ -124,6 +127,11 @@ backup:
   tolerations: []
   affinity: {}
   priorityClassName: ''
+  merge: {}
+maintenance:
+  pod: ''
+  command: []
+  image: ''
   merge: {}
 security:
   peers: ''

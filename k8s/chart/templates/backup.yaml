@@ -7,6 +7,7 @@
 {{- define "scatter.backup.check" -}}
 {{- if not .Values.gateway.enabled }}{{ fail "backups need gateway.enabled: they are read through the gateways" }}{{ end -}}
 {{- with .Values.backup -}}
+{{- if and .scratch.class (not .scratch.size) }}{{ fail "backup.scratch.class needs backup.scratch.size" }}{{ end -}}
 {{- if and .s3.url .volume.existingClaim }}{{ fail "set either backup.s3.url or backup.volume.existingClaim, not both" }}{{ end -}}
 {{- if and (not .s3.url) (or .s3.secret .s3.endpoint .s3.region) }}{{ fail "backup.s3.url is missing, but other backup.s3 values are set" }}{{ end -}}
 {{- end -}}
@@ -123,7 +124,14 @@ spec:
 {{- $access := fromYaml (include "scatter.ctl.access" (list $security "SCATTER_GATEWAY" $gateway)) -}}
 {{- $volumes := (fromYaml (include "scatter.ctl.volumes" $security)).volumes | default list -}}
 {{- $mounts := $access.volumeMounts | default list -}}
-{{- $volumes = append $volumes (dict "name" "scratch" "emptyDir" dict) -}}
+{{- $scratch := dict "emptyDir" dict -}}
+{{- /* A finished pod keeps its claim, so only the commands that have temporary files get one. */ -}}
+{{- with and (or (has "follow" (index . 2)) (has "restore" (index . 2))) $backup.scratch.size -}}
+{{- $claim := dict "accessModes" (list "ReadWriteOnce") "resources" (dict "requests" (dict "storage" .)) -}}
+{{- with $backup.scratch.class }}{{ $_ := set $claim "storageClassName" . }}{{ end -}}
+{{- $scratch = dict "ephemeral" (dict "volumeClaimTemplate" (dict "spec" $claim)) -}}
+{{- end -}}
+{{- $volumes = append $volumes (set $scratch "name" "scratch") -}}
 {{- $mounts = append $mounts (dict "name" "scratch" "mountPath" "/tmp") -}}
 {{- $spec := fromYaml (include "scatter.podSpec" (list $ "backup")) -}}
 {{- if not $backup.s3.url -}}
@@ -134,7 +142,12 @@ spec:
 {{- /* The follower keeps the volume attached to one host. The first pod can go anywhere, as it matches the term itself. */ -}}
 {{- $pods := dict "matchLabels" (fromYaml (include "scatter.selector" (list $ "backup"))) -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $pods -}}
-{{- $_ := merge $spec (dict "affinity" (dict "podAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term)))) -}}
+{{- $rule := dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term) -}}
+{{- if $backup.volume.existingClaim -}}
+{{- /* Such a claim may serve several hosts. A pod on a lost host still counts, and would block all others. */ -}}
+{{- $rule = dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term)) -}}
+{{- end -}}
+{{- $_ := merge $spec (dict "affinity" (dict "podAffinity" $rule)) -}}
 {{- end -}}
 {{- end -}}
 metadata: {{ include "scatter.podMetadata" (list $ "backup") | nindent 2 }}

@@ -167,10 +167,13 @@ fn undo_keeps_the_writes_around_a_period_between_two_restore_points() {
     let [from, to, _] =
         [("early corrupt", "good"), ("corrupt new fixed", "bad"), ("fixed order", "later")].map(|(keys, value)| {
             keys.split(' ').for_each(|key| _ = write(site.gateway, key, value));
+            // Times have a resolution of one millisecond.
+            std::thread::sleep(std::time::Duration::from_millis(1));
             let date = Command::new("date").arg("-Ins").output().expect("date runs");
             String::from_utf8_lossy(&date.stdout).trim().to_owned()
         });
-    assert!(follower.terminate().success());
+    follower.terminate();
+    assert!(follower.wait().success());
 
     let listed = site.expect(4, &format!("backup undo --from {from} --to {to}"), target);
     let rows = scan_with_retries(site.gateway);
