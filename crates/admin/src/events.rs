@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use http::header;
 use http::header::HeaderMap;
 use scatter_auth::{Caller, Permission};
+use scatter_protocol::admission::Limiter;
 use scatter_service::http::Lease;
 use scatter_service::http::events::{HEADERS, HEARTBEAT, HEARTBEAT_INTERVAL, last_event};
 use scatter_service::problem::Kind;
@@ -78,7 +79,8 @@ pub(crate) async fn events(
 /// Builds the response for a client that exceeds the stream limit. A browser gets the event `closed` instead of 503,
 /// because `EventSource` reconnects after the end of a stream but not after an error.
 fn reject_stream(headers: &HeaderMap, last: Option<u64>) -> Result<Response, Problem> {
-    let problem = Problem::new(Kind::Overloaded, format!("the limit of {MAX_LISTENERS} event streams is reached"));
+    let problem = Problem::new(Kind::Overloaded, format!("the limit of {MAX_LISTENERS} event streams is reached"))
+        .with_limiter(Limiter::Watches);
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     if accepted.flat_map(|value| value.split(',')).any(|kind| kind.trim().starts_with(EVENT_STREAM)) {
         let retry = format!("retry: {}\n", RECONNECT_DELAY.as_millis());

@@ -12,6 +12,7 @@ use futures::StreamExt as _;
 use scatter_api::{ApiSettings, Scans, Watches};
 use scatter_client::{Client, Survey};
 use scatter_gateway::ClientBackend;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::types::NodeId;
 use scatter_service::http::Budget;
 use scatter_service::{Problem, SecurityContext, Shutdown};
@@ -93,7 +94,7 @@ impl Admin {
                 ClientBackend::new(client.clone()),
                 &ApiSettings { maximum_scans: MAX_SCANS, ..ApiSettings::default() },
                 &settings.http,
-                Budget::new(UNSENT_PAGE_BYTES, "too many bytes of unsent pages are in memory"),
+                Budget::new(Limiter::ReplyMemory, UNSENT_PAGE_BYTES, "too many bytes of unsent pages are in memory"),
                 shutdown.clone(),
             ),
             watches: Watches::new(
@@ -108,7 +109,7 @@ impl Admin {
             operation_timeout: Duration::from_millis(settings.admin.order_ms),
             history: std::sync::Mutex::default(),
             feed: std::sync::Mutex::default(),
-            listeners: Budget::new(MAX_LISTENERS, "too many event streams are open"),
+            listeners: Budget::new(Limiter::Watches, MAX_LISTENERS, "too many event streams are open"),
             shutdown,
             drain_lock: Mutex::default(),
             health: Mutex::default(),

@@ -7,6 +7,7 @@ pub use coordination::{SessionAction, SessionReply, SessionRequest, WatchEvents,
 use crate::put_options::PutOptions;
 use bytes::Bytes;
 use scatter_auth::Authorized;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Found, Idempotency, Operation, Outcome};
 use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutKind};
@@ -400,17 +401,31 @@ pub struct Failure {
     pub outcome: WriteOutcome,
     /// The group that made a cut, a page of a cut or a sweep fail.
     pub group: Option<GroupId>,
+    /// The limiter that has refused the request.
+    pub limiter: Option<Limiter>,
 }
 
 impl Failure {
     /// Creates the failure of a request that had no effect: any read, or a rejected write.
     pub fn rejected(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::NotApplied, group: None }
+        Self {
+            reason,
+            detail: detail.into(),
+            retry_after: None,
+            outcome: WriteOutcome::NotApplied,
+            group: None,
+            limiter: None,
+        }
+    }
+
+    /// Like [`Self::rejected`], for a request that `limiter` has refused.
+    pub fn limited(reason: Reason, limiter: Limiter, detail: impl Into<Cow<'static, str>>) -> Self {
+        Self { limiter: Some(limiter), ..Self::rejected(reason, detail) }
     }
 
     /// Creates the failure of a write that may have been applied, or may still be applied later.
     pub fn unknown(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::Unknown, group: None }
+        Self { outcome: WriteOutcome::Unknown, ..Self::rejected(reason, detail) }
     }
 
     /// Sets the suggested delay before a retry.

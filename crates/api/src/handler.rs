@@ -21,6 +21,7 @@ use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body::Body as HttpBody;
 use scatter_auth::{Caller, Permission};
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::command::{Condition, Found, Operation, Outcome};
 use scatter_protocol::ring::Key;
 use scatter_protocol::types::Version;
@@ -72,11 +73,13 @@ impl<B: Backend> Api<B> {
         common: CommonHandler,
     ) -> Self {
         let bodies = Budget::with_gauge(
+            Limiter::BodyMemory,
             settings.maximum_buffered_bytes,
             "too many bytes of request bodies are in memory (`api.maximum_buffered_bytes`)",
             metrics.body_bytes.clone(),
         );
         let replies = Budget::with_gauge(
+            Limiter::ReplyMemory,
             settings.maximum_buffered_bytes,
             "too many bytes of unsent replies are in memory (`api.maximum_buffered_bytes`)",
             metrics.reply_bytes.clone(),
@@ -347,7 +350,7 @@ impl<B: Backend> Api<B> {
         let request =
             WriteRequest { operation: Operation::Put { key, value, ttl_ms, condition }, extras, idempotency, deadline };
         let response = match awaited {
-            None => self.write(caller, request, others).await,
+            None => self.write(caller, request, others, headers.is_job).await,
             Some(_) if !others.is_empty() => {
                 Err(request::malformed("with `wait`, `If-Match` takes one version or `*`"))
             }
@@ -395,7 +398,8 @@ impl<B: Backend> Api<B> {
             .idempotency_key
             .map(|id| request::idempotency(id, WriteKind::Delete, &key, &condition, None, &Bytes::new()));
         let operation = Operation::Delete { key, condition };
-        self.write(caller, WriteRequest { operation, extras: None, idempotency, deadline }, others).await
+        self.write(caller, WriteRequest { operation, extras: None, idempotency, deadline }, others, headers.is_job)
+            .await
     }
 
     /// Applies a write. If `If-Match` lists several versions, the request's condition has one of them and `others` has
@@ -406,10 +410,11 @@ impl<B: Backend> Api<B> {
         caller: &Caller,
         mut request: WriteRequest,
         mut others: Vec<Version>,
+        is_job: bool,
     ) -> Result<Response<Body>, Problem> {
         let is_idempotent = request.idempotency.is_some();
         while !others.is_empty() {
-            let answer = self.backend.write(caller.authorize(request.clone())?).await;
+            let answer = self.backend.write(caller.authorize(request.clone())?.in_job(is_job)).await;
             let is_current = |version: &Version| match &answer {
                 Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) => *current == Some(*version),
                 _ => false,
@@ -419,7 +424,7 @@ impl<B: Backend> Api<B> {
                 *condition = Condition::VersionIs { version: others.remove(at) };
             }
         }
-        write_response(self.backend.write(caller.authorize(request)?).await, is_idempotent)
+        write_response(self.backend.write(caller.authorize(request)?.in_job(is_job)).await, is_idempotent)
     }
 }
 

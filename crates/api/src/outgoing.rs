@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_auth::Caller;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::command::Found;
 use scatter_protocol::types::Version;
 use scatter_service::http::{Budget, Lease};
@@ -18,7 +19,7 @@ use std::sync::{Arc, Weak};
 const REREAD_BYTES: usize = 4 << 20;
 
 pub(crate) fn reread_budget() -> Budget {
-    Budget::new(REREAD_BYTES, "too many large replies are queued (`api.maximum_buffered_bytes`)")
+    Budget::new(Limiter::ReplyMemory, REREAD_BYTES, "too many large replies are queued (`api.maximum_buffered_bytes`)")
 }
 
 /// A value's version and length. Fingerprints can collide, so a match is confirmed by comparing the bytes.
@@ -86,7 +87,7 @@ mod tests {
 
     #[test]
     fn only_equal_values_share_memory() {
-        let (outgoing, budget) = (Outgoing::default(), Budget::new(20, "full"));
+        let (outgoing, budget) = (Outgoing::default(), Budget::new(Limiter::ReplyMemory, 20, "full"));
         let caller = scatter_auth::Auth::default().peer(None, None);
         let share = |byte: u8| {
             let mut found = Found { version: Version(1), modified: LogTime(1), value: vec![byte; 10].into() };

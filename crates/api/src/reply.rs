@@ -195,7 +195,7 @@ pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
     };
     let waits = matches!(kind.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
     let retry_after = failure.retry_after.or(waits.then_some(DEFAULT_RETRY_AFTER));
-    let mut problem = Problem::new(kind, failure.detail).with_retry_after(retry_after);
+    let mut problem = Problem::new(kind, failure.detail).with_limiter(failure.limiter).with_retry_after(retry_after);
     problem.group = failure.group.map(|group| group.to_string().into());
     if let Access::Write { is_idempotent } = access {
         problem.outcome = Some(failure.outcome);

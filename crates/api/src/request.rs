@@ -230,6 +230,8 @@ pub(crate) struct Headers {
     /// True if the request has `If-Unmodified-Since`, which writes do not support and must not silently ignore.
     has_time_condition: bool,
     has_content_range: bool,
+    /// True if the request declares itself as part of a job.
+    pub(crate) is_job: bool,
 }
 
 /// The precondition of a write.
@@ -259,6 +261,8 @@ impl Headers {
                 "idempotency-key" => once(&mut read.idempotency_key, "Idempotency-Key", idempotency_key(value)?)?,
                 "request-timeout" => once(&mut read.timeout, "Request-Timeout", timeout(value)?)?,
                 "if-unmodified-since" => read.has_time_condition = true,
+                "scatter-priority" if value == "bulk" => read.is_job = true,
+                "scatter-priority" => return Err(malformed("the header `Scatter-Priority` takes only `bulk`")),
                 "content-range" => read.has_content_range = true,
                 _ => {}
             }

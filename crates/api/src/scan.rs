@@ -16,6 +16,7 @@ use futures::{StreamExt as _, stream};
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use scatter_auth::{Authorized, Caller, Permission, RequiresPermissions};
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::range::Snapshot;
 use scatter_protocol::scan::{Rows, Scan};
 use scatter_protocol::types::Version;
@@ -50,7 +51,8 @@ impl<B: Backend> Scans<B> {
     /// Creates the scan handler. `replies` is the memory budget for replies. A large page counts against that budget
     /// until it has been sent.
     pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, replies: Budget, shutdown: Shutdown) -> Self {
-        let slots = Budget::new(settings.maximum_scans, "too many scans are in progress (`api.maximum_scans`)");
+        let slots =
+            Budget::new(Limiter::Scans, settings.maximum_scans, "too many scans are in progress (`api.maximum_scans`)");
         let linger = Duration::from_millis(http.linger_ms);
         Self { backend, settings: settings.clone(), slots, replies, rereads: reread_budget(), shutdown, linger }
     }

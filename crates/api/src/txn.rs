@@ -17,6 +17,7 @@ use http::{Response, header};
 use http_body::Body as HttpBody;
 use render::ReplyShape;
 use scatter_auth::{Authorized, Caller, Permission};
+use scatter_protocol::admission::{Demand, Priority};
 use scatter_protocol::txn::{Action, MAX_TRANSACTION_BYTES, OpResult, Transaction, TxnResult};
 use scatter_service::http::{
     Body, BodyLimits, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES, read_body, reject_content_encoding,
@@ -73,8 +74,8 @@ impl<B: Backend> Transactions<B> {
         let _counted = lease.is_none().then(|| metrics.small_body(text.len()));
         // The credential may have expired or been revoked during the upload.
         let caller = &caller.refreshed();
-        let _permit = caller.acquire_permit()?;
         let (transaction, has_else) = parse::transaction(text, self.settings.maximum_value_bytes)?;
+        let _permit = caller.acquire_permit_for(Demand::of_transaction(&transaction).priority == Priority::High)?;
         let request = caller.authorize(TxnRequest {
             transaction,
             owner: caller.session_owner().into(),
@@ -90,7 +91,7 @@ impl<B: Backend> Transactions<B> {
         let (json, memory) = if request.transaction.is_read_only() {
             self.read(request, &shape, caller).await?
         } else {
-            self.write(request, &shape, caller).await?
+            self.write(request.in_job(headers.is_job), &shape, caller).await?
         };
         let mut response = reply::json(json);
         if let Some(memory) = memory {

@@ -5,6 +5,7 @@ use crate::reply::{self, Access};
 use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
 use scatter_auth::{Caller, Permission};
+use scatter_protocol::admission::Limiter;
 use scatter_service::http::{Budget, HttpSettings, Lease, SMALL_REQUEST_BYTES};
 use scatter_service::{Problem, Shutdown};
 use std::time::{Duration, Instant};
@@ -51,10 +52,15 @@ impl LongPollLimits {
         let bodies = (settings.maximum_buffered_bytes / 2).max(settings.maximum_value_bytes);
         Self {
             slots: Budget::new(
+                Limiter::LongPolls,
                 settings.maximum_waiting_requests,
                 "too many requests are waiting (`api.maximum_waiting_requests`)",
             ),
-            bodies: Budget::new(bodies, "waiting writes hold too many bytes (half of `api.maximum_buffered_bytes`)"),
+            bodies: Budget::new(
+                Limiter::LongPolls,
+                bodies,
+                "waiting writes hold too many bytes (half of `api.maximum_buffered_bytes`)",
+            ),
             settings: settings.clone(),
             shutdown,
             linger: Duration::from_millis(http.linger_ms),

@@ -22,29 +22,44 @@ const MAX_OWNER_BYTES: usize = 256;
 
 /// An authorized request. Each one stems from [`Caller::authorize`], and the request inside is immutable.
 #[derive(Clone, Debug)]
-pub struct Authorized<T>(T, u32);
+pub struct Authorized<T> {
+    request: T,
+    flow: u32,
+    is_job: bool,
+}
 
 impl<T> Authorized<T> {
     /// Returns the request for execution.
     pub fn into_inner(self) -> T {
-        self.0
+        self.request
     }
 
     /// Authorizes a step that the server takes to execute this request. Nothing is checked, so the caller must ensure
     /// that the step reveals and changes no more than this request may.
     pub const fn derive<S>(&self, step: S) -> Authorized<S> {
-        Authorized(step, self.1)
+        Authorized { request: step, flow: self.flow, is_job: self.is_job }
     }
 
     /// Moves the request to its sender's second flow, where it does not wait behind the sender's other requests.
     #[must_use]
     pub fn in_second_flow(self) -> Self {
-        Self(self.0, !self.1)
+        Self { flow: !self.flow, ..self }
+    }
+
+    /// Sets whether the request is part of a job, whose large writes yield to other requests.
+    #[must_use]
+    pub fn in_job(self, is_job: bool) -> Self {
+        Self { is_job, ..self }
+    }
+
+    /// Returns true if the request is part of a job.
+    pub const fn is_job(&self) -> bool {
+        self.is_job
     }
 
     /// Returns the [`Caller::flow`] of the request's sender.
     pub const fn flow(&self) -> u32 {
-        self.1
+        self.flow
     }
 }
 
@@ -52,7 +67,7 @@ impl<T> std::ops::Deref for Authorized<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.0
+        &self.request
     }
 }
 
@@ -101,7 +116,7 @@ impl Caller {
                 .check_permissions(|permission| self.check_permission(permission))
                 .or_else(|rejection| self.reject(rejection))?;
         }
-        Ok(Authorized(request, self.flow()))
+        Ok(Authorized { request, flow: self.flow(), is_job: false })
     }
 
     /// Checks a permission ahead of [`Caller::authorize`], to avoid reading the body of a request that will be
@@ -123,7 +138,8 @@ impl Caller {
     /// Counts and audits a refusal that no role can lift. It also applies in `observe` mode.
     #[must_use]
     pub fn forbid(&self, text: &str) -> Rejection {
-        let rejection = Rejection { kind: RejectionKind::Forbidden, text: text.to_owned(), retry_after: None };
+        let rejection =
+            Rejection { kind: RejectionKind::Forbidden, text: text.to_owned(), retry_after: None, limiter: None };
         self.0.auth.record_rejection("refused", self.name(), self.0.address, &rejection);
         rejection
     }
@@ -145,7 +161,7 @@ impl Caller {
     /// Set `skip_permit` for long polls, which have their own limits, and for uploads, which acquire the permit later.
     pub fn admit(&self, skip_permit: bool) -> Result<Option<RequestPermit>, Rejection> {
         let Some(account) = &self.0.account else { return Ok(None) };
-        let permit = || (!skip_permit).then(|| account.acquire_request()).transpose();
+        let permit = || (!skip_permit).then(|| account.acquire_request(false)).transpose();
         account.admit().and_then(|()| permit()).or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
@@ -206,10 +222,15 @@ impl Caller {
 
     /// Acquires the in-flight permit for an upload, once its body has arrived.
     pub fn acquire_permit(&self) -> Result<Option<RequestPermit>, Rejection> {
+        self.acquire_permit_for(false)
+    }
+
+    /// Like [`Self::acquire_permit`], but a request that releases a lock or ends a session may use a reserve.
+    pub fn acquire_permit_for(&self, is_release: bool) -> Result<Option<RequestPermit>, Rejection> {
         self.0
             .account
             .as_ref()
-            .map(Account::acquire_request)
+            .map(|account| account.acquire_request(is_release))
             .transpose()
             .or_else(|rejection| self.reject(rejection).map(|()| None))
     }

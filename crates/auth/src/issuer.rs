@@ -104,7 +104,7 @@ impl Issuer {
     /// Returns the error with which this issuer's JWTs are rejected until the issuer's public keys have been fetched.
     pub(crate) fn unavailable(&self) -> Rejection {
         let text = format!("the keys of `[issuer.{}]` are not fetched yet; the server's log has the cause", self.name);
-        Rejection { kind: RejectionKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
+        Rejection { kind: RejectionKind::Unavailable, text, retry_after: Some(FIRST_RETRY), limiter: None }
     }
 
     pub(crate) fn error(&self) -> Option<String> {

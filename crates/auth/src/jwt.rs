@@ -7,6 +7,7 @@ use crate::rejection::Rejection;
 use crate::time;
 use crate::token::{self, Hash};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use scatter_protocol::admission::Limiter;
 use serde_json::{Map, Value};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -128,7 +129,7 @@ impl Verifier {
         for key in candidates.into_iter().filter(|key| key.algorithms.contains(&algorithm)) {
             if is_throttled || self.signatures.check().is_err() {
                 let text = "too many new JWTs are being verified".to_owned();
-                return Err(Rejection::quota(text, Duration::from_secs(1)));
+                return Err(Rejection::quota(Limiter::JwtChecks, text, Duration::from_secs(1)));
             }
             // Count this signature check as a failure of the client's address in advance. The increased count is stored
             // only if the JWT is rejected in the end.

@@ -3,6 +3,7 @@
 use crate::rejection::Rejection;
 use crate::user::ANYONE;
 use parking_lot::Mutex;
+use scatter_protocol::admission::Limiter;
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
@@ -20,6 +21,9 @@ const OTHERS: &str = "(others)";
 
 /// The burst allowance. A user may consume at once as much as a rate limit allows over this duration.
 const BURST: Duration = Duration::from_secs(1);
+
+/// Releases may exceed a user's share by this fraction of it. The reserves add up to an eighth of the whole limit.
+const RELEASE_RESERVE_DIVISOR: usize = 4;
 
 /// A user's limits. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -76,6 +80,8 @@ pub(crate) struct Account {
     keep_alives_until: AtomicU64,
     connections: AtomicUsize,
     in_flight: AtomicUsize,
+    /// The part of `in_flight` that releases a lock or ends a session.
+    releases: AtomicUsize,
     load: Arc<Load>,
 }
 
@@ -110,6 +116,7 @@ impl Accounts {
                 keep_alives_until: 0.into(),
                 connections: 0.into(),
                 in_flight: 0.into(),
+                releases: 0.into(),
                 load: self.load.clone(),
             }))
         };
@@ -128,7 +135,7 @@ impl Account {
     /// Checks the bandwidth limit and counts one request against the request rate limit.
     pub(crate) fn admit(&self) -> Result<(), Rejection> {
         if let Some((throttle_delay, max)) = self.throttle_delay().zip(self.limits.bytes_per_second) {
-            return Err(self.over("bytes_per_second", max.get(), throttle_delay));
+            return Err(self.over(Limiter::UserBandwidth, "bytes_per_second", max.get(), throttle_delay));
         }
         self.count_request(&self.requests_until)
     }
@@ -138,8 +145,8 @@ impl Account {
         self.count_request(&self.keep_alives_until)
     }
 
-    fn over(&self, limit: &str, max: u64, wait: Duration) -> Rejection {
-        Rejection::quota(format!("{} is over its `{limit}` of {max}", self.name), wait)
+    fn over(&self, limiter: Limiter, limit: &str, max: u64, wait: Duration) -> Rejection {
+        Rejection::quota(limiter, format!("{} is over its `{limit}` of {max}", self.name), wait)
     }
 
     /// Counts one request against the request rate limit.
@@ -149,7 +156,9 @@ impl Account {
         let (now, cost) = (self.age_nanos(), cost_nanos(1, rate));
         let latest = now + BURST.as_nanos() as u64 - cost;
         let counted = until.try_update(Relaxed, Relaxed, |at| (at <= latest).then(|| at.max(now) + cost));
-        counted.map(drop).map_err(|at| self.over("requests_per_second", rate.get(), Duration::from_nanos(at - latest)))
+        counted.map(drop).map_err(|at| {
+            self.over(Limiter::UserRate, "requests_per_second", rate.get(), Duration::from_nanos(at - latest))
+        })
     }
 
     /// Counts requests against the request rate limit, even if they exceed it.
@@ -171,17 +180,23 @@ impl Account {
 
     /// Acquires a permit for one in-flight request. Once half of `auth.maximum_in_flight` is in use, each active user
     /// is limited to an equal share of that half. The other half stays available for users that have not reached their
-    /// share.
-    pub(crate) fn acquire_request(self: &Arc<Self>) -> Result<RequestPermit, Rejection> {
+    /// share, and for requests that release a lock or end a session.
+    pub(crate) fn acquire_request(self: &Arc<Self>, is_release: bool) -> Result<RequestPermit, Rejection> {
         let load = &self.load;
         let (own, all) = (self.in_flight.fetch_add(1, Relaxed), load.requests.fetch_add(1, Relaxed));
         if own == 0 {
             load.callers.fetch_add(1, Relaxed);
         }
-        let permit = RequestPermit(self.clone());
-        if all >= load.half && own > 0 && own >= load.half / load.callers.load(Relaxed).max(1) {
+        let releases = is_release.then(|| self.releases.fetch_add(1, Relaxed));
+        let permit = RequestPermit { account: self.clone(), is_release };
+        // The reserve has its own count, because a user may hold more than a share that has shrunk since.
+        if all >= load.half && own > 0 {
+            let share = (load.half / load.callers.load(Relaxed).max(1)).max(1);
+            if own < share || releases.is_some_and(|count| count < share.div_ceil(RELEASE_RESERVE_DIVISOR)) {
+                return Ok(permit);
+            }
             let text = format!("{} exceeds its fair share of `auth.maximum_in_flight`", self.name);
-            return Err(Rejection::quota(text, BURST));
+            return Err(Rejection::quota(Limiter::UserShare, text, BURST));
         }
         Ok(permit)
     }
@@ -191,7 +206,7 @@ impl Account {
         let (before, permit) = (self.connections.fetch_add(1, Relaxed), ConnectionPermit(self.clone()));
         match self.limits.connections {
             Some(max) if before >= max.get() as usize => {
-                Err(Rejection::quota(format!("{} is over its `connections` of {max}", self.name), BURST))
+                Err(self.over(Limiter::UserConnections, "connections", max.get().into(), BURST))
             }
             Some(_) | None => Ok(permit),
         }
@@ -208,13 +223,19 @@ fn cost_nanos(amount: u64, rate: NonZeroU64) -> u64 {
 }
 
 /// A permit for one in-flight request, released on drop.
-pub struct RequestPermit(Arc<Account>);
+pub struct RequestPermit {
+    account: Arc<Account>,
+    is_release: bool,
+}
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        self.0.load.requests.fetch_sub(1, Relaxed);
-        if self.0.in_flight.fetch_sub(1, Relaxed) == 1 {
-            self.0.load.callers.fetch_sub(1, Relaxed);
+        if self.is_release {
+            self.account.releases.fetch_sub(1, Relaxed);
+        }
+        self.account.load.requests.fetch_sub(1, Relaxed);
+        if self.account.in_flight.fetch_sub(1, Relaxed) == 1 {
+            self.account.load.callers.fetch_sub(1, Relaxed);
         }
     }
 }
@@ -273,13 +294,26 @@ mod tests {
         let accounts = Accounts::new(16);
         let all_of = |name| {
             let account = accounts.account(name, Limits::default());
-            std::iter::from_fn(move || account.acquire_request().ok()).take(100).collect::<Vec<_>>()
+            std::iter::from_fn(move || account.acquire_request(false).ok()).take(100).collect::<Vec<_>>()
         };
         let greedy = all_of("greedy");
         let modest = all_of("modest");
         assert_eq!((greedy.len(), modest.len(), all_of("greedy").len()), (8, 4, 0));
         drop((greedy, modest));
         assert_eq!(all_of("modest").len(), 8);
+    }
+
+    #[test]
+    fn releases_have_a_bounded_reserve_even_after_the_share_has_shrunk() {
+        let accounts = Accounts::new(64);
+        let all_of = |name, is_release| {
+            let account = accounts.account(name, Limits::default());
+            std::iter::from_fn(move || account.acquire_request(is_release).ok()).take(100).collect::<Vec<_>>()
+        };
+        let first = all_of("first", false);
+        assert_eq!((first.len(), all_of("first", true).len()), (32, 8));
+        let second = all_of("second", false);
+        assert_eq!((second.len(), all_of("first", true).len()), (16, 4));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The error for a request that fails authentication, authorization or a limit.
 
+use scatter_protocol::admission::Limiter;
 use std::time::Duration;
 
 /// The reason for a rejection.
@@ -42,14 +43,16 @@ pub struct Rejection {
     pub text: String,
     /// The delay after which a retry may succeed.
     pub retry_after: Option<Duration>,
+    /// The limit that the user has exceeded.
+    pub limiter: Option<Limiter>,
 }
 
 impl Rejection {
     pub(crate) fn unauthenticated(text: impl Into<String>) -> Self {
-        Self { kind: RejectionKind::Unauthenticated, text: text.into(), retry_after: None }
+        Self { kind: RejectionKind::Unauthenticated, text: text.into(), retry_after: None, limiter: None }
     }
 
-    pub(crate) fn quota(text: String, retry_after: Duration) -> Self {
-        Self { kind: RejectionKind::Quota, text, retry_after: Some(retry_after) }
+    pub(crate) fn quota(limiter: Limiter, text: String, retry_after: Duration) -> Self {
+        Self { kind: RejectionKind::Quota, text, retry_after: Some(retry_after), limiter: Some(limiter) }
     }
 }

@@ -84,6 +84,7 @@ impl User {
             kind: RejectionKind::Forbidden,
             text: format!("{} may not {permission}; {rules}", self.name),
             retry_after: None,
+            limiter: None,
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::trace::Trace;
 use crate::work::{ReadWork, WriteWork};
 use crate::write_windows::{WriteWindows, large_bytes};
 use bytes::Bytes;
-use scatter_protocol::admission::{Demand, Waiting};
+use scatter_protocol::admission::{Demand, Limiter, Waiting};
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Condition, Idempotency, Operation, Write};
 use scatter_protocol::ring::Key;
@@ -51,6 +51,8 @@ pub struct Client {
     pub(crate) member_reads: bool,
     /// Identifies the user for whom this clone sends requests.
     pub(crate) flow: u32,
+    /// Set if this clone sends a request of a job. Its attempts up to this time yield to other requests.
+    pub(crate) yields_until: Option<Instant>,
 }
 
 impl Client {
@@ -86,7 +88,7 @@ impl Client {
         shared.nodes.choice.start_poll();
         tokio::spawn(crate::links::repair_periodically(Arc::downgrade(&shared)));
         tokio::spawn(refresh_periodically(Arc::downgrade(&shared), shared.config.refresh));
-        Ok(Self { shared, trace: None, member_reads: true, flow: 0 })
+        Ok(Self { shared, trace: None, member_reads: true, flow: 0, yields_until: None })
     }
 
     /// Registers the node that embeds this client. Requests to that node then bypass the network.
@@ -117,6 +119,20 @@ impl Client {
     pub const fn with_flow(mut self, flow: u32) -> Self {
         self.flow = flow;
         self
+    }
+
+    /// Marks this clone's request, which has this timeout, as part of a job. This method is not part of the stable
+    /// interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_job(self, timeout: Duration) -> Self {
+        // A request that has waited long in this client stops yielding, or those behind it would be refused.
+        Self { yields_until: Some(Instant::now() + timeout / 4), ..self }
+    }
+
+    /// Returns the windows for large writes. Jobs have their own, because they keep their place while they yield.
+    pub(crate) fn write_windows(&self) -> &WriteWindows {
+        if self.yields_until.is_some() { &self.shared.job_windows } else { &self.shared.write_windows }
     }
 
     /// Returns a clone for background work that outlives the traced request.
@@ -262,11 +278,12 @@ impl Client {
         let shared = &self.shared;
         shared.metrics.writes.add();
         let (demand, deadline) = (Demand::of_operation(&operation), self.deadline(timeout));
-        let _permit = shared.in_flight.admit_at(demand.priority, self.flow).ok_or_else(|| self.shed_write())?;
+        let _permit =
+            shared.in_flight.admit_at(demand.priority, self.flow).ok_or_else(|| self.shed_write(Limiter::InFlight))?;
         let mut _blocked_permit = None;
         if let Some(bytes) = large_bytes(&operation) {
-            let window = self.reserve_window(&shared.write_windows, &key, bytes, deadline).await;
-            let window = Some(window.ok_or_else(|| self.shed_write())?);
+            let window = self.reserve_window(self.write_windows(), &key, bytes, deadline).await;
+            let window = Some(window.ok_or_else(|| self.shed_write(Limiter::WriteWindow))?);
             let sealed = match self.send_write(&key, operation.clone(), idempotency.clone(), window, deadline).await {
                 Err(error @ WriteError::NotApplied { reason: Reason::Sealed { .. } }) => error,
                 result => return result,
@@ -278,9 +295,9 @@ impl Client {
         self.send_write(&key, operation, idempotency, None, deadline).await
     }
 
-    fn shed_write(&self) -> WriteError {
+    fn shed_write(&self, limiter: Limiter) -> WriteError {
         self.shared.metrics.shed.add();
-        WriteError::NotApplied { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
+        WriteError::NotApplied { reason: Reason::overloaded(limiter) }
     }
 
     async fn send_write(
@@ -293,7 +310,7 @@ impl Client {
     ) -> Result<WriteReply, WriteError> {
         let shared = &self.shared;
         let waiting = || self.waiting(Some(key), Demand::of_operation(&operation), deadline);
-        let lane = shared.lanes.open(self.owner(key), waiting).await.ok_or_else(|| self.shed_write())?;
+        let lane = shared.lanes.open(self.owner(key), waiting).await.ok_or_else(|| self.shed_write(Limiter::Lanes))?;
         let work = WriteWork::new(operation, idempotency, lane, window);
         let result = RetryLoop::new(shared, RoutingKey::Key(key), ReplicaChoice::Leader, deadline, work)
             .sent_by(self)
@@ -396,7 +413,7 @@ impl Client {
         self.shared.metrics.reads.add();
         self.shared.in_flight.admit_at(Demand::READ.priority, self.flow).ok_or_else(|| {
             self.shared.metrics.shed.add();
-            ReadError { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
+            ReadError { reason: Reason::overloaded(Limiter::InFlight) }
         })
     }
 

@@ -1,7 +1,11 @@
 //! The client's error types.
 
+use crate::client::SHED_RETRY_AFTER;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::types::{GroupId, Version};
 use std::time::Duration;
+
+const NANOS_PER_MILLI: u32 = 1_000_000;
 
 /// The cause of a failure, according to the last attempt.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -15,8 +19,9 @@ pub enum Reason {
     /// The group's members could not be reached.
     #[error("no connection: {0}")]
     Unreachable(String),
-    /// The client or the node has too many requests in flight to serve this one in time.
-    #[error("too many requests are in flight")]
+    /// The client or the node has too many requests in flight to serve this one in time. The message names the
+    /// limiter.
+    #[error("too many requests are in flight{}", limiter_of(*.retry_after).map_or("", Limiter::suffix))]
     Overloaded {
         /// The suggested delay before a retry.
         retry_after: Duration,
@@ -61,6 +66,20 @@ pub enum Reason {
 }
 
 impl Reason {
+    pub(crate) const fn overloaded(limiter: Limiter) -> Self {
+        Self::Overloaded { retry_after: delay_from(limiter, SHED_RETRY_AFTER) }
+    }
+
+    /// Returns the limiter that has refused the request. This method is not part of the stable interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn limiter(&self) -> Option<Limiter> {
+        match self {
+            Self::Overloaded { retry_after } | Self::Sealed { retry_after } => limiter_of(*retry_after),
+            _ => None,
+        }
+    }
+
     /// Returns true if the same request may succeed later.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
@@ -144,5 +163,30 @@ impl Reason {
     #[must_use]
     pub fn forbidden(&self) -> Option<&str> {
         if let Self::Malformed(text) = self { text.strip_prefix(scatter_wire::FORBIDDEN) } else { None }
+    }
+}
+
+/// Rounds a delay to milliseconds, and stores the limiter in its nanoseconds. A further field in [`Reason`] would break
+/// programs that match on it, and the limiter has to travel with the error, which several requests may share.
+pub(crate) const fn delay_from(limiter: Limiter, delay: Duration) -> Duration {
+    Duration::new(delay.as_secs(), delay.subsec_millis() * NANOS_PER_MILLI + limiter as u32 + 1)
+}
+
+fn limiter_of(delay: Duration) -> Option<Limiter> {
+    Limiter::ALL.get((delay.subsec_nanos() % NANOS_PER_MILLI).checked_sub(1)? as usize).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_names_its_limiter() {
+        for &limiter in Limiter::ALL {
+            let reason = Reason::overloaded(limiter);
+            assert_eq!(reason.limiter(), Some(limiter));
+            assert!(reason.to_string().ends_with(limiter.suffix()), "{reason}");
+        }
+        assert_eq!(Reason::Overloaded { retry_after: SHED_RETRY_AFTER }.limiter(), None);
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// [`ClientConfig::max_in_flight`](crate::ClientConfig).
 pub const MAX_WAITING: usize = 16_384;
 
-/// Flows are counted by the low 8 bits of their hash, as on a node.
+/// Flows are counted by the low 8 bits of their hash.
 const FLOWS: usize = 256;
 
 /// The tokens that one retry takes from the budget.

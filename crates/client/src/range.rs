@@ -20,18 +20,18 @@
 mod reads;
 mod waits;
 
-use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::client::Client;
 use crate::shared::Shared;
 use crate::watch::{WatchError, WatchFailure, WatchSpec};
 use crate::{Reason, Scan, Version};
 pub(crate) use reads::Reads;
+use scatter_protocol::admission::Limiter;
 pub use scatter_protocol::range::{MAX_SNAPSHOT_BYTES, ROW_OVERHEAD_BYTES, Snapshot};
 use scatter_protocol::watch::MAX_GROUPS;
 use std::sync::Arc;
 use std::time::Duration;
 pub(crate) use waits::Waits;
 
-const OVERLOADED: RangeError = RangeError::Failed { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } };
 const TIMED_OUT: RangeError = RangeError::Failed { reason: Reason::Deadline };
 
 /// The reason why a snapshot or a long poll on a range has failed.
@@ -70,7 +70,7 @@ impl From<WatchFailure> for RangeError {
             WatchFailure::Invalid(WatchError::TooLarge) => Self::TooManyGroups,
             WatchFailure::Invalid(WatchError::Range | WatchError::Cursor) => Self::Invalid,
             WatchFailure::Unsupported => Self::Unsupported,
-            WatchFailure::TooMany { .. } => OVERLOADED,
+            WatchFailure::TooMany { .. } => Self::Failed { reason: Reason::overloaded(Limiter::Watches) },
             WatchFailure::Rejected { reason } => Self::Failed { reason },
         }
     }
@@ -122,7 +122,7 @@ impl Client {
 impl Shared {
     fn shed_range(&self) -> RangeError {
         self.metrics.shed.add();
-        OVERLOADED
+        RangeError::Failed { reason: Reason::overloaded(Limiter::Snapshots) }
     }
 }
 

@@ -31,6 +31,7 @@ use crate::throttle::Route;
 use crate::trace::Trace;
 use crate::work::{Failure, NextStep, Work};
 use futures::future::BoxFuture;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::ring::{Key, Position};
 use scatter_protocol::types::{Ballot, GroupId, NodeId};
 use scatter_wire::connection::Call;
@@ -113,7 +114,7 @@ enum RetryTiming {
     After(Duration),
     GiveUp(Reason),
     /// Admission control has refused the attempt, and suggests this delay.
-    Shed(Duration),
+    Shed(Limiter, Duration),
 }
 
 pub(crate) struct RetryLoop<'a, W> {
@@ -131,6 +132,7 @@ pub(crate) struct RetryLoop<'a, W> {
     work: W,
     trace: Option<&'a Trace>,
     flow: u32,
+    yields_until: Option<Instant>,
     open: OpenCalls,
     connecting: Option<(Target, BoxFuture<'static, Result<Connection, NodeError>>)>,
     /// The leader that was tried last. The group is included because after a split a node may lead several groups under
@@ -175,6 +177,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             work,
             trace: None,
             flow: 0,
+            yields_until: None,
             open: OpenCalls::new(),
             connecting: None,
             last_target: None,
@@ -196,7 +199,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
 
     /// Attaches the flow of `client` to each attempt, and its trace if the node supports tracing.
     pub(crate) fn sent_by(mut self, client: &'a Client) -> Self {
-        (self.trace, self.flow) = (client.trace.as_ref(), client.flow);
+        (self.trace, self.flow, self.yields_until) = (client.trace.as_ref(), client.flow, client.yields_until);
         self
     }
 
@@ -334,12 +337,13 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             if target.is_member {
                 return self.fall_back_to_leader(Some(target.group));
             }
-            return self.schedule_retry(RetryTiming::Shed(retry_after));
+            return self.schedule_retry(RetryTiming::Shed(Limiter::Throttle, retry_after));
         }
         if let Some(trace) = self.trace.filter(|_| connection.supports_traces()) {
             body = trace.wrap(body);
         }
-        match connection.call(body, budget_ms, self.flow as u8) {
+        let flow = scatter_wire::flow::of_user(self.flow, self.yields_until.is_some_and(|until| now < until));
+        match connection.call(body, budget_ms, flow) {
             Ok(call) => {
                 if let Some(trace) = self.trace {
                     trace.sent(target.node, target.group, now.into_std());
@@ -372,7 +376,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
                 self.stop_reason = Some(Reason::TooLarge { limit: limit as u64 });
             }
             Err(CallError::Busy) => {
-                let timing = self.on_overloaded(Duration::ZERO);
+                let timing = self.on_overloaded(Limiter::ConnectionQueue, Duration::ZERO);
                 self.schedule_retry(timing);
             }
             Err(CallError::NotSent(_) | CallError::Lost(_)) => {
@@ -470,8 +474,8 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             RetryTiming::Now => self.send(),
             RetryTiming::After(pause) => self.back_off(pause),
             RetryTiming::GiveUp(reason) => self.stop_reason = Some(reason),
-            RetryTiming::Shed(retry_after) => {
-                let timing = self.on_shed(retry_after);
+            RetryTiming::Shed(limiter, retry_after) => {
+                let timing = self.on_shed(limiter, retry_after);
                 self.schedule_retry(timing);
             }
         }

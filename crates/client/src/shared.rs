@@ -49,6 +49,8 @@ pub(crate) struct Shared {
     pub(crate) reads: ReadRouting,
     pub(crate) shared_reads: SharedReads,
     pub(crate) write_windows: WriteWindows,
+    /// The same for the large writes of jobs.
+    pub(crate) job_windows: WriteWindows,
     /// Separate windows for large writes and transactions that wait for locked keys or a sealed range.
     pub(crate) blocked_windows: WriteWindows,
     pub(crate) txn_admission: Admission,
@@ -91,6 +93,7 @@ impl Shared {
             reads: ReadRouting::default(),
             shared_reads: SharedReads::default(),
             write_windows: WriteWindows::default(),
+            job_windows: WriteWindows::default(),
             blocked_windows: WriteWindows::default(),
             txn_admission: Admission::new(config.lanes as usize, config.max_in_flight),
             txn_reads: ReadBudget::default(),

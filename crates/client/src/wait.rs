@@ -5,7 +5,7 @@
 //! way can still be applied only if the client had already sent it.
 
 use crate::attempts::Certainty;
-use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::client::Client;
 use crate::error::{ReadError, Reason, WriteError};
 use crate::limits::{InFlightPermit, backoff};
 use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, put};
@@ -13,6 +13,7 @@ use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::NO_FORWARDING;
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Idempotency, Operation, Outcome};
 use scatter_protocol::ring::Key;
@@ -152,7 +153,7 @@ impl<'a> PollLoop<'a> {
     ) -> Result<Self, Reason> {
         let Some(_permit) = client.shared.waiting.admit() else {
             client.shared.metrics.shed.add();
-            return Err(Reason::Overloaded { retry_after: SHED_RETRY_AFTER });
+            return Err(Reason::overloaded(Limiter::LongPolls));
         };
         let (begun, ends) = (Instant::now(), time::Instant(nanos(wait)));
         let (waiting, timeout) =

@@ -69,7 +69,8 @@ impl Call<'_> {
         let Some(cleaned) = cleaned.filter(|cleaned| self.caller.may(cleaned.permission(method))) else {
             return Ok(Resolved { name: literal.name, rival: None });
         };
-        let (grant, _permit) = (self.caller.authorize(Permission::Public)?, self.caller.acquire_permit()?);
+        let (grant, _permit) =
+            (self.caller.authorize(Permission::Public)?, self.caller.acquire_permit_for(self.is_urgent)?);
         let has_keys = |scan: Scan| Box::pin(self.has_keys(&grant, scan));
         let may_use_literal = self.caller.may(literal.permission(method));
         // A new key joins a literal folder that is in use, so that the listings of that folder stay complete.

@@ -35,14 +35,15 @@ pub(crate) struct Call<'a> {
     pub(crate) kind: RequestKind,
     /// The reservation for a large reply.
     pub(crate) memory: OnceLock<Lease>,
-    /// True if the request renews a session or releases a lock.
+    /// True if the request renews or ends a session, or releases a lock.
     pub(crate) is_urgent: bool,
 }
 
 impl Call<'_> {
-    /// Keeps the steps of an urgent request apart from the user's other load. A node cannot tell their purpose.
+    /// Keeps the steps of an urgent request apart from the user's other load, and declares a recursive delete as a job.
+    /// A node cannot tell their purpose.
     pub(crate) fn prioritized<T>(&self, step: Authorized<T>) -> Authorized<T> {
-        if self.is_urgent { step.in_second_flow() } else { step }
+        if self.is_urgent { step.in_second_flow() } else { step.in_job(self.kind == RequestKind::DeletePrefix) }
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -95,6 +96,11 @@ impl Consul {
         match (family, &*rest) {
             ("kv", name) => {
                 call.kind = method.into();
+                call.is_urgent = match *method {
+                    Method::PUT => call.query.has("release"),
+                    Method::DELETE => call.query.has("cas"),
+                    _ => false,
+                };
                 let path = call.resolve(method, input::text(name, "the key")?).await?;
                 match *method {
                     Method::GET => call.get(&path.name).await,

@@ -254,8 +254,9 @@ impl Call<'_> {
         }
     }
 
-    pub(crate) async fn destroy_session(&self, id: &str) -> Answer {
-        let (id, _permit) = (layout::session_id(id)?, self.caller.acquire_permit()?);
+    pub(crate) async fn destroy_session(&mut self, id: &str) -> Answer {
+        self.is_urgent = true;
+        let (id, _permit) = (layout::session_id(id)?, self.caller.acquire_permit_for(self.is_urgent)?);
         if !self.try_session(SessionAction::End(id)).await? {
             // Another user's session looks absent, but is still alive.
             self.description(id).await?;

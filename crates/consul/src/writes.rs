@@ -21,6 +21,9 @@ use serde_json::{Value, json};
 /// The maximum number of operations in a transaction. Each needs at most four native steps.
 const MAX_OPS: usize = 128;
 
+/// A transaction with more operations does not count as a lock release.
+const MAX_RELEASE_OPS: usize = 8;
+
 const VALUE_SETTING: &str = "api.maximum_value_bytes";
 
 /// An item of a transaction. It is small without `kv`, because the number of items is checked after parsing.
@@ -117,7 +120,6 @@ impl Call<'_> {
             Some(name @ "release") => Verb::Unlock(layout::any_session_id(&session(name)?)?),
             _ => query.number("cas")?.map_or(Verb::Set, |index| Verb::Cas(Version(index))),
         };
-        self.is_urgent = matches!(verb, Verb::Unlock(_));
         let flags = query.number("flags")?.unwrap_or(0);
         let (value, _memory) = self.upload(body, self.host.settings().maximum_value_bytes, Some(VALUE_SETTING)).await?;
         let op = Op { verb, key, value, flags };
@@ -148,7 +150,7 @@ impl Call<'_> {
     }
 
     async fn write(&self, ops: &[Op]) -> Answer {
-        let _permit = self.caller.acquire_permit()?;
+        let _permit = self.caller.acquire_permit_for(self.is_urgent)?;
         match self.execute(ops).await?.refusals[..] {
             [] => Ok(reply::json("true")),
             [(_, refusal @ Refusal::InvalidSession), ..] => Err(Problem::new(Kind::Conflict, refusal.to_string())),
@@ -193,8 +195,10 @@ impl Call<'_> {
 
     pub(crate) async fn transaction(&mut self, body: RequestBody) -> Answer {
         let (text, _memory) = self.upload(body, 2 * MAX_TRANSACTION_BYTES, None).await?;
-        let _permit = self.caller.acquire_permit()?;
         let ops = parse_ops(text, self.host.settings().maximum_value_bytes)?;
+        let releases = |op: &Op| matches!(op.verb, Verb::Unlock(_) | Verb::DeleteCas(_));
+        self.is_urgent = ops.len() <= MAX_RELEASE_OPS && ops.iter().any(releases);
+        let _permit = self.caller.acquire_permit_for(self.is_urgent)?;
         let plan = self.execute(&ops).await?;
         let mut document = json!({ "Results": null, "Errors": null });
         let status = if plan.refusals.is_empty() {

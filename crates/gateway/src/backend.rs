@@ -17,6 +17,7 @@ use scatter_client::{
     Attributes, Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason,
     ScanOptions, Version, WriteError,
 };
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::command::IDEMPOTENCY_FULL;
 use scatter_protocol::ring::Position;
 use scatter_protocol::scan::Page;
@@ -60,7 +61,7 @@ impl Backend for ClientBackend {
         if request.extras.is_some() {
             return Box::pin(sessions::put(&self.client, request, Instant::now(), std::future::pending())).await;
         }
-        let request_client = RequestClient::new(&self.client, request.flow());
+        let request_client = RequestClient::for_write(&self.client, &request, request.deadline);
         let WriteRequest { operation, extras: _, idempotency, deadline } = request.into_inner();
         let reply = request_client.client().execute(operation, idempotency, time_left(deadline)).await;
         request_client.end();
@@ -68,7 +69,7 @@ impl Backend for ClientBackend {
     }
 
     async fn transact(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Failure> {
-        let request_client = RequestClient::new(&self.client, request.flow());
+        let request_client = RequestClient::for_write(&self.client, &request, request.deadline);
         let TxnRequest { transaction, owner, idempotency_key, deadline } = request.into_inner();
         let result =
             request_client.client().sessions(owner).transact(transaction, idempotency_key, time_left(deadline)).await;
@@ -193,7 +194,7 @@ impl Backend for ClientBackend {
         if request.extras.is_some() {
             return Box::pin(sessions::put(&self.client, request, until, stop)).await;
         }
-        let request_client = RequestClient::new(&self.client, request.flow());
+        let request_client = RequestClient::for_write(&self.client, &request, request.deadline);
         let WriteRequest { operation, extras: _, idempotency, deadline } = request.into_inner();
         let (wait, timeout) = wait_and_timeout(until, deadline);
         let reply = request_client.client().execute_when(operation, idempotency, wait, timeout, stop).await;
@@ -253,7 +254,7 @@ fn txn_failure(error: TxnError) -> Failure {
         TxnError::Operation { kind: OpErrorKind::ReadsTooLarge, .. } => Reason::TooLarge,
         TxnError::IdempotencyMismatch => Reason::IdempotencyMismatch,
         TxnError::SessionNotFound => Reason::SessionNotFound,
-        TxnError::SessionLimit(limit) => sessions::limit_reason(limit),
+        TxnError::SessionLimit(limit) => return sessions::limit_failure(limit, detail),
         TxnError::Conflict => Reason::Conflict,
         TxnError::Unsupported => Reason::UpgradeIncomplete,
         // A group that does not respond in time is treated like a group that reports that it has lost its quorum.
@@ -277,7 +278,9 @@ fn watch_failure(error: WatchFailure) -> Failure {
         WatchFailure::Rejected { reason } => return refused(reason),
         WatchFailure::Invalid(_) => Reason::TooLarge,
         WatchFailure::Unsupported => Reason::UpgradeIncomplete,
-        WatchFailure::TooMany { .. } => Reason::Overloaded,
+        WatchFailure::TooMany { .. } => {
+            return Failure::limited(Reason::Overloaded, Limiter::Watches, error.to_string());
+        }
         _ => Reason::Internal,
     };
     Failure::rejected(reason, error.to_string())
@@ -301,14 +304,16 @@ fn cut_failure(error: CutError) -> Failure {
     // A group that does not respond in time is treated like a group that reports that it has lost its quorum.
     let caused_by = |reason: &ClientReason| match refused(reason.clone()) {
         Failure { reason: Reason::Deadline, .. } => rejected(Reason::Unavailable),
-        failure if reason.is_retryable() => rejected(failure.reason),
+        failure if reason.is_retryable() => Failure { limiter: failure.limiter, ..rejected(failure.reason) },
         failure => failure,
     };
     match &error {
         CutError::Group { group, reason } => Failure { group: Some(*group), ..caused_by(reason) },
-        CutError::Throttled(group) => Failure { group: Some(*group), ..rejected(Reason::Overloaded) },
+        CutError::Throttled(group) => {
+            Failure { group: Some(*group), limiter: Some(Limiter::Cuts), ..rejected(Reason::Overloaded) }
+        }
         CutError::Interrupted => rejected(Reason::CutInterrupted),
-        CutError::TooManyCuts(_) => rejected(Reason::TooManyCuts),
+        CutError::TooManyCuts(_) => Failure::limited(Reason::TooManyCuts, Limiter::Cuts, error.to_string()),
         CutError::Unsupported => rejected(Reason::UpgradeIncomplete),
         CutError::Lost => rejected(Reason::CutLost),
         CutError::Other(reason) => caused_by(reason),
@@ -359,10 +364,10 @@ fn refused(reason: ClientReason) -> Failure {
     if let Some(text) = reason.forbidden() {
         return Failure::rejected(Reason::Forbidden, format!("a node denied this server's request: {text}"));
     }
-    let text = reason.to_string();
+    let (text, limiter) = (reason.to_string(), reason.limiter());
     let (kind, retry_after) = match reason {
         ClientReason::Unavailable(text) if text == IDEMPOTENCY_FULL => {
-            return Failure::rejected(Reason::Overloaded, text);
+            return Failure::limited(Reason::Overloaded, Limiter::IdempotencyKeys, text);
         }
         ClientReason::NoOwner
         | ClientReason::NoLeader
@@ -377,7 +382,7 @@ fn refused(reason: ClientReason) -> Failure {
         ClientReason::TooLarge { .. } => (Reason::TooLarge, None),
         ClientReason::Conflict(_) | ClientReason::Gone { .. } => (Reason::Conflict, None),
     };
-    let failure = Failure::rejected(kind, text);
+    let failure = Failure { limiter, ..Failure::rejected(kind, text) };
     match retry_after {
         Some(wait) => failure.with_retry_after(wait),
         None => failure,

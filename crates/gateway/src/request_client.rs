@@ -1,5 +1,6 @@
 //! Propagates the trace context of an HTTP request to the client library, and reports the timings in the reply.
 
+use scatter_auth::Authorized;
 use scatter_client::{Client, SpanContext, Trace, TraceId};
 use scatter_service::trace::{self, Annotation, ClientSpan, Context, RequestTrace};
 use std::sync::Arc;
@@ -31,6 +32,15 @@ impl RequestClient {
         });
         let client = active.as_ref().map_or_else(|| client.clone(), |active| client.traced(&active.trace));
         Self { client: client.with_flow(flow), active }
+    }
+
+    /// Like [`Self::new`], for a write that may be part of a job.
+    pub(crate) fn for_write<T>(client: &Client, request: &Authorized<T>, deadline: Instant) -> Self {
+        let mut this = Self::new(client, request.flow());
+        if request.is_job() {
+            this.client = this.client.for_job(deadline.saturating_duration_since(Instant::now()));
+        }
+        this
     }
 
     pub(crate) const fn client(&self) -> &Client {

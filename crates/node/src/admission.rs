@@ -1,8 +1,8 @@
 //! The node's admission control: one [`Controller`] per resource, shared by all threads.
 //!
 //! A request that finds room starts on the calling thread. Otherwise it waits, and [`dispatch`] starts or refuses it on
-//! the consensus thread. Bulk requests pass a controller of their own before that of their resource. It slows them down
-//! while small requests are delayed.
+//! the consensus thread. The large requests of jobs pass a controller of their own before that of their resource. It
+//! slows them down while small requests are delayed, but refuses none.
 
 use crate::events::Waiter;
 use crate::service::NodeService;
@@ -30,6 +30,8 @@ const MAX_DISPATCH_BATCH: usize = 512;
 pub struct Origin {
     /// Identifies a user of a connection, or of this process. Flows share a busy node equally.
     pub flow: u64,
+    /// True if the client has declared the request as part of a job, such as an import.
+    pub is_job: bool,
     /// The time at which the client stops waiting.
     pub deadline: Instant,
     /// The number of consecutive requests that the client needs before its deadline, including this one.
@@ -141,16 +143,18 @@ impl NodeService {
         &self,
         group: GroupId,
         demand: Demand,
-        waiter: Waiter,
+        mut waiter: Waiter,
         work: impl FnOnce(&Self, Waiter) + Send + 'static,
     ) {
         let queue = demand.resource as usize;
+        // The only scan pages with bulk priority are those of backups.
+        let is_job = waiter.origin().is_job || demand.resource == Resource::Scans;
         match demand.priority {
             Priority::Urgent => work(self, waiter),
-            Priority::High | Priority::Normal => self.pass(queue, group, demand, waiter, work),
-            Priority::Bulk => self.pass(BULK, group, demand, waiter, move |service, waiter| {
+            Priority::Bulk if is_job => self.pass(BULK, group, demand, waiter, move |service, waiter| {
                 service.pass(queue, group, demand, waiter, work)
             }),
+            Priority::High | Priority::Normal | Priority::Bulk => self.pass(queue, group, demand, waiter, work),
         }
     }
 
@@ -177,9 +181,14 @@ impl NodeService {
         }
         // A waiter may hold a permit, so it must not be answered or dropped under a controller's lock.
         drop(controller);
-        if let Err((waiter, _)) = queued {
-            admission.refuse(queue, waiter);
+        if let Err(item) = queued {
+            self.turn_away(queue, item);
         }
+    }
+
+    /// Handles a request that cannot wait in `queue` any longer. A job stops yielding, and goes on to its resource.
+    fn turn_away(&self, queue: usize, (waiter, work): (Waiter, Work)) {
+        if queue == BULK { work(self, waiter) } else { self.serving().admission.refuse(queue, waiter) }
     }
 }
 
@@ -191,10 +200,10 @@ pub async fn dispatch(service: NodeService) {
         for (index, queue) in admission.queues.iter().enumerate().rev() {
             {
                 let (mut controller, now) = (queue.controller.lock(), crate::clock::instant());
-                let next = || controller.next(now, |(waiter, _)| refused.push(waiter));
+                let next = || controller.next(now, |item| refused.push(item));
                 started.extend(std::iter::from_fn(next).take(MAX_DISPATCH_BATCH));
             }
-            refused.drain(..).for_each(|waiter| admission.refuse(index, waiter));
+            refused.drain(..).for_each(|item| service.turn_away(index, item));
             for (ticket, (waiter, work)) in started.drain(..) {
                 work(&service, admission.admitted(index, ticket, waiter));
             }

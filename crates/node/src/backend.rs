@@ -124,7 +124,8 @@ impl Backend for NodeBackend {
         if request.consistency == Consistency::Linearizable && !self.service.is_follower_for(&request.scan.edge()) {
             return self.routed.scan(request).await;
         }
-        let mut local = pin!(self.scan_local(ScanRequest::clone(&request), request.flow() as u8));
+        let flow = scatter_wire::flow::of_user(request.flow(), false);
+        let mut local = pin!(self.scan_local(ScanRequest::clone(&request), flow));
         match tokio::time::timeout(local_timeout(request.deadline), &mut local).await {
             Ok(Some(page)) => Ok(page),
             Ok(None) => self.leader.scan(request).await,

@@ -14,6 +14,7 @@ use scatter_core::policy::Outcome;
 use scatter_core::ring::Key;
 use scatter_core::store::StoreError;
 use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion};
+use scatter_wire::flow;
 use scatter_wire::{LocalReply, NewMember, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,7 +54,12 @@ impl Waiter {
         Self::Task(
             reply,
             now + plain_lock_wait(timeout),
-            Origin { flow: flow.into(), deadline: now + timeout, rounds: 1 },
+            Origin {
+                flow: flow.into(),
+                is_job: flow::is_job(flow, flow::JOBS_SINCE),
+                deadline: now + timeout,
+                rounds: 1,
+            },
         )
     }
 

@@ -8,6 +8,7 @@ use crate::trace;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use scatter_auth::{Rejection, RejectionKind};
+use scatter_protocol::admission::Limiter;
 use serde::Serialize;
 use std::borrow::Cow;
 use std::time::Duration;
@@ -149,6 +150,8 @@ pub struct Problem {
     pub group: Option<Box<str>>,
     /// The delay to send in the `Retry-After` header.
     pub retry_after: Option<Duration>,
+    /// The limiter that has refused the request.
+    pub limiter: Option<Limiter>,
     /// Further headers, such as `Allow` or the current `ETag`.
     pub headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -193,6 +196,7 @@ impl Problem {
             failed: None,
             group: None,
             retry_after: None,
+            limiter: None,
             headers: Vec::new(),
         }
     }
@@ -238,6 +242,17 @@ impl Problem {
         self
     }
 
+    /// Names the limiter that has refused the request, in the detail and for the server's metrics.
+    #[must_use]
+    pub fn with_limiter(mut self, limiter: impl Into<Option<Limiter>>) -> Self {
+        self.limiter = limiter.into();
+        // The messages of the client library already have the name.
+        if let Some(suffix) = self.limiter.map(Limiter::suffix).filter(|suffix| !self.detail.contains(suffix)) {
+            self.detail.to_mut().push_str(suffix);
+        }
+        self
+    }
+
     /// Adds a response header.
     #[must_use]
     pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
@@ -274,6 +289,9 @@ impl Problem {
     pub fn response(&self) -> Response<Body> {
         let mut response = Response::new(Body::from(self.document()));
         *response.status_mut() = self.kind.status();
+        if let Some(limiter) = self.limiter {
+            response.extensions_mut().insert(limiter);
+        }
         if self.kind == Kind::Overloaded {
             response.extensions_mut().insert(crate::http::Shed);
         }
@@ -298,7 +316,7 @@ impl From<Rejection> for Problem {
             RejectionKind::Unauthenticated => Self::new(Kind::Unauthenticated, rejection.text)
                 .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"scatter\"")),
             RejectionKind::Forbidden => Self::new(Kind::Forbidden, rejection.text),
-            RejectionKind::Quota => Self::new(Kind::Quota, rejection.text),
+            RejectionKind::Quota => Self::new(Kind::Quota, rejection.text).with_limiter(rejection.limiter),
             RejectionKind::Unavailable => Self::new(Kind::Unavailable, rejection.text),
         };
         problem.with_outcome(WriteOutcome::NotApplied).with_retry_after(rejection.retry_after)

@@ -30,7 +30,7 @@
 //! | 7 | `ClientBody::Watch`, `Subscribe` and `Sessions`, their replies, and transaction commands that use sessions |
 //! | 8 | `WatchHistory`; `CheckSession`; replica checks; a `CutPage` for any view; extended puts and attributes |
 //! | 9 | extended handshakes and `Progress` between nodes; `IdempotencyFull`; `LookUpSessions`; feature level 8 |
-//! | 10 | `AdminRequest::GroupStatus` |
+//! | 10 | `AdminRequest::GroupStatus`; [flows](flow) that declare a job |
 //!
 //! * [`frame`]: length-prefixed frames and their buffers.
 //! * [`hello`] and [`handshake`]: identification and version negotiation.
@@ -43,6 +43,7 @@
 
 pub mod connection;
 pub mod dial;
+pub mod flow;
 pub mod frame;
 pub mod handshake;
 pub mod hello;

@@ -112,6 +112,12 @@ pub(super) fn request_timeout() -> Value {
     json!({ "name": "Request-Timeout", "in": "header", "description": description, "schema": duration_schema() })
 }
 
+pub(super) fn priority() -> Value {
+    let description = "Declares a job, such as an import. Its large writes yield to other clients' small requests.";
+    let schema = json!({ "type": "string", "enum": ["bulk"] });
+    json!({ "name": "Scatter-Priority", "in": "header", "description": description, "schema": schema })
+}
+
 pub(super) fn consistency_parameters() -> [Value; 2] {
     [
         json!({

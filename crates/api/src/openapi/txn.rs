@@ -1,7 +1,9 @@
 //! The OpenAPI description of transactions, counters and prefix deletes.
 
 use super::key::idempotency_key;
-use super::parts::{META, ON_END, Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
+use super::parts::{
+    META, ON_END, Reply, duration_schema, priority, problem, replies, request_timeout, retryable_problem,
+};
 use super::scan::row_schema;
 use super::sessions::NO_SESSION;
 use crate::duration::MAX_MILLIS;
@@ -55,7 +57,7 @@ pub(super) fn txn_path() -> Value {
     ];
     json!({ "post": {
         "summary": "Runs a transaction", "description": description, "operationId": "txn",
-        "parameters": [idempotency_key(), request_timeout()],
+        "parameters": [idempotency_key(), request_timeout(), priority()],
         "requestBody": { "required": true, "content": { "application/json": { "schema": reference("Transaction") } } },
         "responses": responses(reference("TransactionResult"), own),
     } })
@@ -88,8 +90,8 @@ pub(super) fn delete_prefix_operation() -> Value {
     ];
     json!({
         "summary": "Deletes all keys with a prefix",
-        "description": "Only each page of keys is deleted atomically. An error reports the progress in `deleted` and \
-            `cursor`.",
+        "description": "Only each page of up to 1,000 keys is deleted atomically. An error reports the progress in \
+            `deleted` and `cursor`.",
         "operationId": "delete_prefix",
         "parameters": [
             { "name": "prefix", "in": "query", "required": true, "schema": text("Must contain a slash.") },

@@ -1,11 +1,10 @@
-//! Deletes keys by prefix (`DELETE /v1/kv?prefix=`), with a few concurrent transactions for each page of a scan.
+//! Deletes keys by prefix (`DELETE /v1/kv?prefix=`), with one transaction for each page of a scan.
 
 use super::query::ScanQuery;
 use super::{Scans, read_page};
 use crate::backend::{Backend, Consistency, ScanRequest, TxnRequest};
 use crate::reply::{self, Access};
 use crate::request::{Headers, malformed, raw_parameters};
-use futures::future::join_all;
 use http::Response;
 use http::request::Parts;
 use scatter_auth::{Caller, Permission};
@@ -18,9 +17,7 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The number of keys in one transaction. Other clients' writes wait while a node applies it.
-const BATCH_KEYS: usize = 256;
-const _: () = assert!(BATCH_KEYS * MAX_KEY_BYTES <= MAX_TRANSACTION_BYTES, "any batch must fit into a transaction");
+const _: () = assert!(MAX_STEPS * MAX_KEY_BYTES <= MAX_TRANSACTION_BYTES, "any page must fit into a transaction");
 
 /// The delay after a page that made no progress.
 const STALLED_PAGE_DELAY: Duration = Duration::from_millis(10);
@@ -109,29 +106,19 @@ impl<B: Backend> Scans<B> {
         let page = read_page(&self.backend, request, caller, &slot).await?;
         let keys: Vec<Key> = page.rows.iter().flat_map(|row| Key::new(row.key.to_vec())).collect();
         caller.charge_requests(keys.len().saturating_sub(1));
-        let mut failures = Vec::new();
-        for result in join_all(keys.chunks(BATCH_KEYS).map(|batch| self.delete_batch(batch, caller, deadline))).await {
-            match result {
-                Ok(count) => *deleted += count,
-                Err(problem) => failures.push(problem),
-            }
+        if keys.is_empty() {
+            return Ok(page.rest);
         }
-        // A definite failure of one batch must not hide the unknown outcome of another.
-        let failure = failures.into_iter().max_by_key(|problem| problem.outcome == Some(WriteOutcome::Unknown));
-        failure.map_or(Ok(page.rest), Err)
-    }
-
-    /// Deletes keys in one transaction, and returns how many of them existed.
-    async fn delete_batch(&self, keys: &[Key], caller: &Caller, deadline: Instant) -> Result<u64, Problem> {
-        let then = keys.iter().map(|key| (key.clone(), Action::Delete)).collect();
+        let then = keys.into_iter().map(|key| (key, Action::Delete)).collect();
         let request = caller.authorize(TxnRequest {
             transaction: Transaction { then, ..Transaction::default() },
             owner: bytes::Bytes::new(),
             idempotency_key: None,
             deadline: deadline.into(),
         })?;
-        let result = self.backend.transact(request).await;
+        let result = self.backend.transact(request.in_job(true)).await;
         let results = result.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))?.results;
-        Ok(results.iter().filter(|result| **result == OpResult::Deleted { existed: true }).count() as u64)
+        *deleted += results.iter().filter(|result| **result == OpResult::Deleted { existed: true }).count() as u64;
+        Ok(page.rest)
     }
 }

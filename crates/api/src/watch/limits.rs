@@ -6,6 +6,7 @@ use crate::settings::ApiSettings;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_auth::Caller;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::codec::Encode as _;
 use scatter_protocol::watch::WatchSpec;
 use scatter_service::http::events::ConnectionLimit;
@@ -62,10 +63,12 @@ impl RangePermit {
 impl WatchLimits {
     pub(super) fn new(settings: &ApiSettings, metrics: Option<&ApiMetrics>) -> Self {
         let ranges = Budget::new(
+            Limiter::Watches,
             settings.maximum_watched_ranges,
             "too many different ranges are being watched (`api.maximum_watched_ranges`)",
         );
         let unsent = Budget::with_gauge(
+            Limiter::Watches,
             settings.maximum_buffered_bytes.div_ceil(2),
             "stalled watchers hold too many bytes (half of `api.maximum_buffered_bytes`)",
             metrics.map(|metrics| metrics.reply_bytes.clone()).unwrap_or_default(),
@@ -105,7 +108,8 @@ impl WatchLimits {
         let max = self.settings.maximum_watchers_per_user;
         self.users.hold(user.to_owned(), |known| match known {
             Some((count, ())) if *count >= max => {
-                Err(transient(Kind::Quota, format!("{user} has {max} watchers (`api.maximum_watchers_per_user`)")))
+                let detail = format!("{user} has {max} watchers (`api.maximum_watchers_per_user`)");
+                Err(transient(Kind::Quota, detail).with_limiter(Limiter::Watches))
             }
             _ => Ok(()),
         })
@@ -119,7 +123,7 @@ impl WatchLimits {
             ),
             _ => (self.settings.maximum_watchers, "too many watchers are connected (`api.maximum_watchers`)"),
         };
-        Budget::with_gauge(max, detail, self.gauge.clone())
+        Budget::with_gauge(Limiter::Watches, max, detail, self.gauge.clone())
     }
 
     /// Reserves the memory of events that a client is too slow to take. The future holds the reservation, and

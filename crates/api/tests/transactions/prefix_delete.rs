@@ -48,18 +48,18 @@ fn unknown() -> InjectedResult {
 }
 
 #[tokio::test]
-async fn partly_failed_page_reports_its_deleted_keys_and_an_unknown_outcome() {
+async fn page_of_1000_keys_is_deleted_wholly_or_not_at_all() {
     let server = Server::new();
     server.fill("a/", 1000, "").await;
     let refused = || InjectedResult::Failure(Failure::rejected(Reason::Overloaded, "a test"));
-    // The scan and the last of four transactions run normally.
-    for result in [InjectedResult::Outcome(Outcome::Unknown), refused(), unknown(), refused()] {
+    // The scan runs normally.
+    for result in [InjectedResult::Outcome(Outcome::Unknown), refused()] {
         server.memory.inject(result);
     }
     let (_, problem) = delete(&server, "?prefix=a/").await;
-    assert_eq!((&problem["deleted"], &problem["outcome"]), (&json!(232), &json!("unknown")));
+    assert_eq!((&problem["deleted"], &problem["outcome"]), (&json!(0), &json!("not_applied")));
     let rest = format!("?prefix=a/&cursor={}", problem["cursor"].as_str().unwrap());
-    assert_eq!(delete(&server, &rest).await, (200, json!({ "deleted": 768 })));
+    assert_eq!(delete(&server, &rest).await, (200, json!({ "deleted": 1000 })));
 }
 
 #[tokio::test(start_paused = true)]
@@ -69,9 +69,9 @@ async fn interrupted_delete_resumes_from_its_cursor() {
         server.fill("a/", 1500, "").await;
         match cause {
             "outcome-unknown" => {
-                // Two scans and the four transactions of the first page run normally.
-                (0..6).for_each(|_| server.memory.inject(InjectedResult::Outcome(Outcome::Unknown)));
-                (0..2).for_each(|_| server.memory.inject(unknown()));
+                // Two scans and the transaction of the first page run normally.
+                (0..3).for_each(|_| server.memory.inject(InjectedResult::Outcome(Outcome::Unknown)));
+                server.memory.inject(unknown());
             }
             "not-ready" => server.shutdown.request(),
             "quota" => server.log_in("read = ['*']\nwrite = ['*']", "requests_per_second = 1"),

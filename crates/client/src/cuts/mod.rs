@@ -5,11 +5,12 @@ mod boots;
 mod driver;
 mod pages;
 
-use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::client::Client;
 use crate::error::Reason;
 use crate::limits::InFlight;
 use driver::{CLEANUP_TIMEOUT, Driver};
 use pages::FailedSources;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::cut::{Cut, CutAction, CutCommand, CutCoordinator, CutId, CutKind, CutOutcome, MAX_CUTS, Sweep};
 use scatter_protocol::ring::Position;
 use scatter_protocol::types::{ClusterId, GroupId};
@@ -141,7 +142,7 @@ impl Client {
     fn cut_driver(&self, limit: &Arc<InFlight>) -> Result<Arc<Driver>, CutError> {
         let permit = limit.admit().ok_or_else(|| {
             self.shared.metrics.shed.add();
-            CutError::Other(Reason::Overloaded { retry_after: SHED_RETRY_AFTER })
+            CutError::Other(Reason::overloaded(Limiter::Cuts))
         })?;
         Ok(Driver::new(Arc::clone(&self.shared), permit))
     }

@@ -1,13 +1,14 @@
 //! Reads the pages of a cut from the nodes that its cursors name.
 
 use super::CutError;
-use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::client::Client;
 use crate::error::Reason;
 use crate::limits::backoff;
 use crate::shared::NO_FORWARDING;
 use crate::survey::Survey;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::cut::{CutCursor, CutId, GroupMark, MissingView, PageSources};
 use scatter_protocol::scan::{Page, PageLimits};
 use scatter_protocol::types::NodeId;
@@ -145,10 +146,11 @@ impl Client {
             ReplyBody::NoView { missing: MissingView::Pending } => {
                 Reason::Unavailable(format!("node {node} has not caught up with the cut yet"))
             }
-            ReplyBody::Refused { refusal, .. } => match refusal {
+            ReplyBody::Refused { refusal, retry_after_ms, .. } => match refusal {
                 Refusal::Malformed { text } => Reason::Malformed(text),
                 Refusal::Unavailable { text } => Reason::Unavailable(text),
-                Refusal::Overloaded => Reason::Overloaded { retry_after: SHED_RETRY_AFTER },
+                Refusal::Overloaded if retry_after_ms == 0 => Reason::overloaded(Limiter::NodeQueues),
+                Refusal::Overloaded => Reason::overloaded(Limiter::NodeAdmission),
                 Refusal::Deadline => Reason::Deadline,
                 other => Reason::Unavailable(format!("node {node} rejected the request: {other:?}")),
             },

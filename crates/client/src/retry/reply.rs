@@ -4,9 +4,10 @@
 use super::{ReplicaChoice, RetryLoop, RetryTiming, RoutingKey, Target};
 use crate::attempts::Certainty;
 use crate::client::SHED_RETRY_AFTER;
-use crate::error::Reason;
+use crate::error::{Reason, delay_from};
 use crate::search::Suspect;
 use crate::work::{AttemptResult, NextStep, Work};
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::command::{IDEMPOTENCY_FULL, Outcome};
 use scatter_protocol::txn::TxnOutcome;
 use scatter_protocol::types::{GroupId, NodeId, Version};
@@ -81,7 +82,8 @@ impl<W: Work> RetryLoop<'_, W> {
             }
             NextStep::Retry if is_sealed && self.begun.elapsed() >= SEALED_SHEDDING_AGE && self.may_shed() => {
                 self.shared.metrics.shed.add();
-                NextStep::Failed(self.failure(Reason::Sealed { retry_after: SHED_RETRY_AFTER }))
+                let retry_after = delay_from(Limiter::LockedKeys, SHED_RETRY_AFTER);
+                NextStep::Failed(self.failure(Reason::Sealed { retry_after }))
             }
             NextStep::Retry => {
                 self.schedule_retry(timing);
@@ -209,8 +211,8 @@ impl<W: Work> RetryLoop<'_, W> {
                 });
                 self.on_redirected(target, retry_after)
             }
-            Refusal::Overloaded if retry_after.is_zero() => self.on_overloaded(retry_after),
-            Refusal::Overloaded => RetryTiming::Shed(retry_after),
+            Refusal::Overloaded if retry_after.is_zero() => self.on_overloaded(Limiter::NodeQueues, retry_after),
+            Refusal::Overloaded => RetryTiming::Shed(Limiter::NodeAdmission, retry_after),
             Refusal::Sealed => {
                 self.shared.metrics.sealed.add();
                 self.last_error = Some(Reason::Sealed { retry_after });
@@ -239,19 +241,19 @@ impl<W: Work> RetryLoop<'_, W> {
 
     /// Handles a refusal by admission control, which has found that the request cannot finish in time. A retry would
     /// only add to the overload.
-    pub(super) fn on_shed(&mut self, retry_after: Duration) -> RetryTiming {
+    pub(super) fn on_shed(&mut self, limiter: Limiter, retry_after: Duration) -> RetryTiming {
         if self.work.give_up() == Certainty::Unknown {
             // Only another attempt can reveal the outcome of an earlier one.
-            return self.on_overloaded(retry_after);
+            return self.on_overloaded(limiter, retry_after);
         }
         self.shared.metrics.shed.add();
-        RetryTiming::GiveUp(Reason::Overloaded { retry_after })
+        RetryTiming::GiveUp(Reason::Overloaded { retry_after: delay_from(limiter, retry_after) })
     }
 
     /// Handles a request that has met a fixed limit, which is often reached only briefly.
-    pub(super) fn on_overloaded(&mut self, retry_after: Duration) -> RetryTiming {
+    pub(super) fn on_overloaded(&mut self, limiter: Limiter, retry_after: Duration) -> RetryTiming {
         self.overloaded += 1;
-        let reason = Reason::Overloaded { retry_after: retry_after.max(Duration::from_millis(100)) };
+        let reason = Reason::Overloaded { retry_after: delay_from(limiter, retry_after.max(SHED_RETRY_AFTER)) };
         if !self.work.outlasts_overload() && (self.overloaded > MAX_OVERLOAD_RETRIES || !self.shared.budget.spend()) {
             self.shared.metrics.budget_exhausted.add();
             return RetryTiming::GiveUp(reason);

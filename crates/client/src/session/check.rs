@@ -5,7 +5,7 @@ use crate::attempts::Certainty;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::work::{AttemptResult, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
-use scatter_protocol::admission::Priority;
+use scatter_protocol::admission::{Limiter, Priority};
 use scatter_protocol::session::{Lookup, MAX_LOOKUPS};
 use scatter_wire::{ClientBody, ReplyBody};
 use std::time::Duration;
@@ -50,7 +50,11 @@ impl Sessions {
     async fn ask(&self, id: SessionId, body: ClientBody, deadline: Instant) -> Result<Option<ReplyBody>, SessionError> {
         let (client, key, work) = (&self.client, id.key(), CheckWork(body));
         client.shared.metrics.reads.add();
-        let _permit = client.shared.in_flight.admit_at(Priority::Urgent, client.flow).ok_or_else(|| self.shed())?;
+        let _permit = client
+            .shared
+            .in_flight
+            .admit_at(Priority::Urgent, client.flow)
+            .ok_or_else(|| self.shed(Limiter::InFlight))?;
         let retry = RetryLoop::new(&client.shared, RoutingKey::Key(&key), ReplicaChoice::Leader, deadline, work);
         Ok(retry.sent_by(client).run().await?)
     }

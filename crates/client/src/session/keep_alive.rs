@@ -5,6 +5,7 @@ use crate::client::Client;
 use crate::error::Reason;
 use crate::limits::backoff;
 use parking_lot::Mutex;
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::session::{KeptAlive, MAX_BATCH, MAX_SESSIONS, SessionCommand, SessionOutcome, SessionRef};
 use scatter_protocol::types::GroupId;
 use std::collections::{HashMap, VecDeque};
@@ -67,7 +68,7 @@ impl Sessions {
             VecDeque::new()
         });
         if queue.len() >= MAX_QUEUED {
-            return Err(self.shed());
+            return Err(self.shed(Limiter::KeepAlives));
         }
         queue.push_back(queued);
         Ok(())

@@ -9,7 +9,7 @@ use crate::requests::ttl_ms;
 use crate::txn::{BindAs, TxnError};
 use crate::work::unexpected_reply;
 use bytes::Bytes;
-use scatter_protocol::admission::Priority;
+use scatter_protocol::admission::{Limiter, Priority};
 use scatter_protocol::session::{
     Details, MAX_OWNER_BYTES, MAX_TTL, MIN_TTL, SessionCommand, SessionOutcome, SessionRef,
 };
@@ -145,10 +145,10 @@ impl Sessions {
 
     fn admit(&self, priority: Priority) -> Result<InFlightPermit, SessionError> {
         self.client.shared.metrics.writes.add();
-        self.client.shared.in_flight.admit_at(priority, self.client.flow).ok_or_else(|| self.shed())
+        self.client.shared.in_flight.admit_at(priority, self.client.flow).ok_or_else(|| self.shed(Limiter::InFlight))
     }
 
-    pub(super) fn shed(&self) -> SessionError {
-        SessionError::of_put(self.client.shed())
+    pub(super) fn shed(&self, limiter: Limiter) -> SessionError {
+        SessionError::of_put(self.client.shed(limiter))
     }
 }

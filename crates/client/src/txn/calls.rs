@@ -1,7 +1,7 @@
 //! Delivers one request of the transaction protocol to the leader of a key's group.
 
 use crate::attempts::{Answer, Attempts, Certainty};
-use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::client::Client;
 use crate::error::Reason;
 use crate::requests::Served;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
@@ -9,7 +9,7 @@ use crate::work::{AttemptResult, Failure, NextStep, Work};
 use crate::write_windows::SMALL_WRITE_BYTES;
 use bytes::Bytes;
 use parking_lot::RwLock;
-use scatter_protocol::admission::{Demand, Waiting};
+use scatter_protocol::admission::{Demand, Limiter, Waiting};
 use scatter_protocol::txn::{Call, Delivery, RESPONSIVE_FOR, TxnOutcome, TxnRequest};
 use scatter_protocol::types::GroupId;
 use scatter_wire::{ClientBody, ReplyBody};
@@ -136,8 +136,8 @@ impl Client {
     ) -> Result<Delivered, Failure> {
         let (begun, bytes) = (Instant::now(), command.len());
         let first = {
-            let permit = self.reserve_window(&self.shared.write_windows, &call.key, bytes, deadline).await;
-            let _permit = permit.ok_or(not_sent(Reason::Overloaded { retry_after: SHED_RETRY_AFTER }))?;
+            let permit = self.reserve_window(self.write_windows(), &call.key, bytes, deadline).await;
+            let _permit = permit.ok_or(not_sent(Reason::overloaded(Limiter::WriteWindow)))?;
             let request = TxnRequest::Command { command, wait_ms: 0 };
             self.deliver(Call { request, ..call.clone() }, begun, deadline).await?
         };

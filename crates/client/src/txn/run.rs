@@ -4,14 +4,14 @@ use super::read_budget::HeldReads;
 use super::{SupportingGroups, TxnError};
 use crate::attempts::Certainty;
 use crate::cache::RingView;
-use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::client::Client;
 use crate::error::Reason;
 use crate::lanes::OpenLane;
 use crate::requests::Served;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use scatter_protocol::admission::Demand;
+use scatter_protocol::admission::{Demand, Limiter};
 use scatter_protocol::ring::Key;
 use scatter_protocol::session::{Binding, Permit};
 use scatter_protocol::txn::{
@@ -73,12 +73,13 @@ impl Client {
         let (shared, deadline) = (&self.shared, self.deadline(timeout));
         if transaction.is_read_only() { &shared.metrics.reads } else { &shared.metrics.writes }.add();
         let demand = Demand::of_transaction(&transaction);
-        let permit = shared.in_flight.admit_at(demand.priority, self.flow).ok_or_else(|| self.shed())?;
+        let permit =
+            shared.in_flight.admit_at(demand.priority, self.flow).ok_or_else(|| self.shed(Limiter::InFlight))?;
         let waiting = || self.waiting(transaction.then.first().map(|(key, _)| key), demand, deadline);
         let admitted = shared.txn_admission.admit(&transaction, self.max_queue_wait(deadline), waiting).await;
-        let admitted = admitted.ok_or_else(|| self.shed())?;
+        let admitted = admitted.ok_or_else(|| self.shed(Limiter::TransactionSlots))?;
         let anchor_group = transaction.anchor().and_then(|key| self.owner(key));
-        let mut lane = shared.lanes.open(anchor_group, waiting).await.ok_or_else(|| self.shed())?;
+        let mut lane = shared.lanes.open(anchor_group, waiting).await.ok_or_else(|| self.shed(Limiter::Lanes))?;
         let begun = Instant::now();
         let mut coordinator = {
             let routes = CachedRoutes(&shared.cache.view(), &shared.supporting_groups);
@@ -150,7 +151,7 @@ impl Client {
             // A transaction with one part ends as soon as it has its values.
             if !has_one_part && delivery.outcome.take_if(|it| !held.charge(&self.shared.txn_reads, it)).is_some() {
                 self.shared.metrics.shed.add();
-                reason = Reason::Overloaded { retry_after: SHED_RETRY_AFTER };
+                reason = Reason::overloaded(Limiter::TransactionReads);
             }
             let result = coordinator.on_delivery(token, delivery, START.after(begun.elapsed()));
             ending = result.map(|result| Ok((result?, served)));
@@ -171,7 +172,7 @@ impl Client {
             }
             TxnFailure::IdempotencyMismatch => TxnError::IdempotencyMismatch,
             TxnFailure::Conflict => TxnError::Conflict,
-            TxnFailure::Full => self.shed(),
+            TxnFailure::Full => self.shed(Limiter::TransactionRecords),
             TxnFailure::Unsupported => TxnError::Unsupported,
             TxnFailure::SessionNotFound => TxnError::SessionNotFound,
             TxnFailure::SessionLimit(limit) => TxnError::SessionLimit(limit),
@@ -183,8 +184,8 @@ impl Client {
         }
     }
 
-    pub(crate) fn shed(&self) -> TxnError {
+    pub(crate) fn shed(&self, limiter: Limiter) -> TxnError {
         self.shared.metrics.shed.add();
-        TxnError::NotApplied { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
+        TxnError::NotApplied { reason: Reason::overloaded(limiter) }
     }
 }

@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn follower_needs_less_than_a_kibibyte() {
         let shared = Arc::new(Shared::new(ClientConfig::default(), Tls::default(), None));
-        let client = Client { shared, trace: None, member_reads: true, flow: 0 };
+        let client = Client { shared, trace: None, member_reads: true, flow: 0, yields_until: None };
         let watch = client.watch(WatchSpec::new(Scan::all(), false).unwrap(), Start::Now);
         let bytes = size_of_val(&*watch.0) + size_of::<Reader>();
         assert!(bytes < 1024, "{bytes} bytes");

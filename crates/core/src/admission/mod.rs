@@ -10,6 +10,9 @@
 //! The window keeps the queues behind it short, whether the CPU, the disk or a follower is the limit. Excess requests
 //! wait in the fair queue instead, where they can still be reordered or refused. Each item leaves the [`Controller`]
 //! exactly once, as started or as refused, so a refused write is never proposed.
+//!
+//! The controller for jobs ([`WindowLimits::BULK`]) only delays. Its caller passes a request on to the controller of
+//! the request's resource, whether it has started or was turned away.
 
 mod window;
 
@@ -23,6 +26,9 @@ use window::Window;
 
 /// The memory that a waiting request needs apart from its keys and values.
 const REQUEST_BYTES: usize = 512;
+
+/// A job's request yields for at most this fraction of its timeout.
+const YIELD_DIVISOR: u32 = 3;
 
 /// A request that asks for admission.
 #[derive(Clone, Copy, Debug)]
@@ -81,6 +87,7 @@ impl<T> Controller<T> {
         let Request { sender, group, demand, timeout } = request;
         // A write that starts shortly before its deadline would end with an unknown outcome.
         let max_wait = timeout.saturating_sub(self.window.expected_latency().max(timeout / 4));
+        let max_wait = if self.window.is_bulk() { max_wait.min(timeout / YIELD_DIVISOR) } else { max_wait };
         let waiting = Waiting { flow: (sender, group), demand, size: REQUEST_BYTES + demand.bytes, max_wait };
         self.queue.push(now, waiting, (request, now, item)).map_err(|(.., item)| item)
     }
@@ -89,6 +96,10 @@ impl<T> Controller<T> {
     pub fn next(&mut self, now: Instant, mut refuse: impl FnMut(T)) -> Option<(Ticket, T)> {
         self.time_full(now);
         self.queue.expire(now, |(.., item)| refuse(item));
+        if self.window.is_bulk() {
+            // After one stall, shedding would let a job pass without yielding for as long as it keeps the queue filled.
+            self.queue.stop_shedding();
+        }
         let (_, (request, arrived, item)) = if self.window.opens_at() <= now {
             self.queue.pop(now)?
         } else if self.window.probe_at() <= now && !self.queue.is_empty() {

@@ -42,7 +42,8 @@ impl Model {
     fn send(&mut self, flow: u64, count: usize, timeout: u64) {
         let (now, left) = (self.instant(), Duration::from_millis(timeout));
         let group = GroupId(u64::from(flow >= STALLED_FLOW));
-        let asked = Request { sender: flow, group, demand: Demand { cost: self.cost, ..Demand::READ }, timeout: left };
+        let asked =
+            Request { sender: flow, group, demand: Demand { cost: self.cost, ..Demand::of_bytes(0) }, timeout: left };
         for request in (0..count).map(|_| Sent { flow, sent: self.now, timeout }) {
             match self.controller.try_start(now, asked) {
                 Some(ticket) => self.serving.push_back((ticket, request)),
@@ -208,4 +209,36 @@ fn statistics_count_only_the_time_in_the_queue() {
     controller.finish(at(9), ticket, false);
     assert!(controller.next(at(9), drop).is_some());
     assert_eq!(controller.statistics(), Statistics { limit: 1.0, delayed: 1, waited: Duration::from_millis(7) });
+}
+
+#[test]
+fn large_writes_on_a_slow_disk_are_not_overload() {
+    for cost in [130, 1024, 4096] {
+        let mut model = Model { cost, ..Model::new(1, 150) };
+        model.run(20_000, |model| model.send(1, usize::from(model.now.is_multiple_of(20)), 5000));
+        model.run(1000, |_| {});
+        assert_eq!(model.served.len(), 1000, "cost {cost}");
+    }
+}
+
+#[test]
+fn large_writes_shrink_the_window_when_the_node_becomes_slower() {
+    let mut model = Model { cost: 256, ..Model::new(8, 1) };
+    let overload = |model: &mut Model| model.send(1, 10, 2000);
+    model.run(5000, overload);
+    model.per_ms = 1;
+    model.run(20_000, overload);
+    assert!((1..200).contains(&model.serving.len()), "{} in progress", model.serving.len());
+}
+
+#[test]
+fn job_yields_for_a_third_of_its_timeout_and_is_never_shed() {
+    let mut model = Model { controller: Controller::new(WindowLimits::BULK, 1 << 30), ..Model::new(0, 0) };
+    model.send(1, 100, 3000);
+    model.run(999, |_| {});
+    assert_eq!(model.expired, 0);
+    model.run(1, |_| {});
+    assert_eq!(model.expired + model.serving.len(), 100);
+    model.send(1, 100, 3000);
+    assert_eq!(model.refused_early, 0);
 }

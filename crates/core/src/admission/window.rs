@@ -1,9 +1,10 @@
 //! An adaptive limit on the cost of the requests in progress.
 //!
 //! The limit grows while requests finish within a latency goal, and shrinks while they do not. The goal lies above the
-//! *base latency* of a lightly loaded node, so distance and slow fsyncs do not count as overload.
+//! *base latency* of a lightly loaded node, so distance and slow fsyncs do not count as overload. Large writes have
+//! their own base latency, so their size does not count either.
 
-use super::{BULK_COST, Request};
+use super::{BULK_COST, Request, Resource};
 use crate::time::Instant;
 use crate::types::GroupId;
 use std::collections::{BTreeSet, VecDeque};
@@ -37,7 +38,7 @@ const YIELD_FOR: Duration = Duration::from_secs(1);
 const YIELD_SPACING: u32 = 4;
 
 /// That duration is the base latency, or the last latency up to this limit. The pauses thus grow at once when a flush
-/// or a compaction slows the node, but a stall does not make the waiting requests expire.
+/// or a compaction slows the node, but a stall does not pause a job for long.
 const MAX_LAST_LATENCY: Duration = Duration::from_millis(50);
 
 /// The number of requests over which latencies are averaged.
@@ -52,7 +53,7 @@ pub struct WindowLimits {
     pub initial: u32,
     /// The queueing delay that the window aims for.
     pub delay: Duration,
-    /// True if the window serves only bulk requests. Otherwise their latency does not count against it.
+    /// True if the window serves only the large requests of jobs.
     pub is_bulk: bool,
 }
 
@@ -60,8 +61,15 @@ impl WindowLimits {
     /// The limits for reads, writes and scans. The delay permits large batches, even under a CPU quota.
     pub const STANDARD: Self = Self { min: 8, initial: 2048, delay: Duration::from_millis(100), is_bulk: false };
 
-    /// The limits that bulk requests pass first. The delay keeps the bottleneck busy, but costs other requests little.
+    /// The limits that jobs pass first. The delay keeps the bottleneck busy, but costs other requests little.
     pub const BULK: Self = Self { min: 1, initial: 1, delay: Duration::from_millis(5), is_bulk: true };
+}
+
+/// The requests that share a base latency.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Class {
+    Ordinary,
+    LargeWrite,
 }
 
 /// A request in progress.
@@ -72,6 +80,7 @@ pub struct Ticket {
     started: Instant,
     cost: u32,
     timeout: Duration,
+    class: Class,
     /// The cost of the other requests that were in progress at the start.
     ahead: u64,
     /// [`Window::total`] after the start.
@@ -91,9 +100,12 @@ pub(super) struct Window {
     /// The total cost of all requests so far.
     total: u64,
     last_start: Instant,
+    last_class: Class,
     yields_until: Instant,
     /// The mean latency under light load, or `None` before the first measurement.
     base: Option<Duration>,
+    /// The same for [`Class::LargeWrite`].
+    large_base: Option<Duration>,
     pub(super) distance: Duration,
     /// The mean latency of recent requests.
     latency: Duration,
@@ -112,13 +124,19 @@ impl Window {
             in_progress: 0,
             total: 0,
             last_start: Instant(0),
+            last_class: Class::Ordinary,
             yields_until: Instant(0),
             base: None,
+            large_base: None,
             distance: Duration::ZERO,
             latency: Duration::ZERO,
             last_latency: Duration::ZERO,
             delayed: 0,
         }
+    }
+
+    pub(super) const fn is_bulk(&self) -> bool {
+        self.limits.is_bulk
     }
 
     fn has_room(&self) -> bool {
@@ -150,7 +168,7 @@ impl Window {
     /// Returns the time at which a full window admits one more request. If that request finishes, the stalled ones no
     /// longer count.
     pub(super) fn probe_at(&self) -> Instant {
-        self.last_start.after(STALL + self.base()).max(self.spaced_at())
+        self.last_start.after(STALL + self.base(self.last_class)).max(self.spaced_at())
     }
 
     /// Returns the groups that have requests in progress.
@@ -161,8 +179,8 @@ impl Window {
     /// Returns a cautious estimate of the time that a request needs once it has started.
     pub(super) fn expected_latency(&self) -> Duration {
         // The window corrects a higher latency, which therefore stems from a stall that is over.
-        let latency = self.latency.min(self.goal(Duration::MAX) + STALL / 2);
-        latency + latency.saturating_sub(self.base())
+        let latency = self.latency.min(self.goal(self.last_class, Duration::MAX) + STALL / 2);
+        latency + latency.saturating_sub(self.base(self.last_class))
     }
 
     pub(super) fn start(&mut self, now: Instant, request: Request) -> Ticket {
@@ -171,8 +189,10 @@ impl Window {
         self.started.push_back((now, cost, request.group));
         self.in_progress += u64::from(cost);
         self.total += u64::from(cost);
-        self.last_start = now;
-        Ticket { number, started: now, cost, timeout, ahead, total: self.total }
+        let is_large_write = !self.limits.is_bulk && request.demand.resource == Resource::Writes && cost >= BULK_COST;
+        let class = if is_large_write { Class::LargeWrite } else { Class::Ordinary };
+        (self.last_start, self.last_class) = (now, class);
+        Ticket { number, started: now, cost, timeout, class, ahead, total: self.total }
     }
 
     /// See [`super::Controller::finish`].
@@ -181,7 +201,7 @@ impl Window {
         // A stalled request has already been removed.
         let Some((_, cost, _)) = index.and_then(|index| self.started.get_mut(index)) else { return false };
         self.in_progress -= u64::from(std::mem::take(cost));
-        let stall = STALL + self.base();
+        let stall = STALL + self.base(ticket.class);
         // A request that a much later one has overtaken is not waiting for this node's resources.
         let is_gone =
             |(at, cost, _): &mut (Instant, u32, _)| *cost == 0 || was_served && at.after(stall) <= ticket.started;
@@ -190,7 +210,8 @@ impl Window {
             self.first += 1;
         }
         let latency = now.since(ticket.started);
-        let is_delayed = was_served && ticket.cost < SMALL_COST && latency > self.base() * 3 / 2 + NOTICEABLE_DELAY;
+        let is_delayed =
+            was_served && ticket.cost < SMALL_COST && latency > self.base(ticket.class) * 3 / 2 + NOTICEABLE_DELAY;
         if was_served && ticket.cost < SMALL_COST {
             self.delayed = self.delayed << 1 | u32::from(is_delayed);
         }
@@ -207,18 +228,29 @@ impl Window {
         // If a nearly closed window does not lower the latency, the load is not its cause.
         let light = 3 * self.limits.min;
         let is_light = others < light.into() || self.limit <= light.max(ticket.cost).into();
-        // Bulk requests are slow by nature, and their own window restrains them.
-        let is_typical = self.limits.is_bulk || ticket.cost < BULK_COST;
-        if is_light && is_typical || self.base.is_some_and(|base| latency < base) {
-            self.base = Some(self.base.map_or(latency, smooth));
+        let (base, measures_base, may_shrink) = match ticket.class {
+            Class::Ordinary => {
+                // The latency of a large read depends on the cache more than on the load.
+                let is_typical = self.limits.is_bulk || ticket.cost < BULK_COST;
+                (&mut self.base, is_light && is_typical, is_typical)
+            }
+            Class::LargeWrite => {
+                // A lower limit would not speed up a write that had little work ahead of it.
+                let was_first = ticket.ahead < BULK_COST.into();
+                let is_light = is_light || others < BULK_COST.into() || was_first && self.large_base.is_none();
+                (&mut self.large_base, is_light, !was_first)
+            }
+        };
+        if measures_base || base.is_some_and(|base| latency < base) {
+            *base = Some(base.map_or(latency, smooth));
         }
         self.latency = smooth(self.latency);
         self.last_latency = latency.min(MAX_LAST_LATENCY);
-        let ratio = self.goal(ticket.timeout).div_duration_f64(latency.max(Duration::from_micros(1)));
+        let ratio = self.goal(ticket.class, ticket.timeout).div_duration_f64(latency.max(Duration::from_micros(1)));
         // In one round trip, the limit moves halfway to the value that meets the goal, and at most doubles.
         let (step, used) =
             (f64::from(ticket.cost) * ((ratio - 1.0) / 2.0).min(1.0), ticket.ahead + u64::from(ticket.cost));
-        if ratio < 1.0 && is_typical {
+        if ratio < 1.0 && may_shrink {
             // A limit far above the use must fall as fast as one that is reached.
             let speed = (self.limit / used.max(MIN_ROUND_COST) as f64).max(1.0);
             self.limit = (self.limit + step * speed).max(self.limits.min.into());
@@ -228,13 +260,14 @@ impl Window {
         }
     }
 
-    fn base(&self) -> Duration {
+    fn base(&self, class: Class) -> Duration {
+        let measured = self.base.max(self.large_base.filter(|_| class == Class::LargeWrite));
         // The most distant peer may not be needed, so bulk requests rely on measurements alone.
-        self.base.unwrap_or_default().max(if self.limits.is_bulk { Duration::ZERO } else { self.distance })
+        measured.unwrap_or_default().max(if self.limits.is_bulk { Duration::ZERO } else { self.distance })
     }
 
-    fn goal(&self, timeout: Duration) -> Duration {
-        let base = self.base();
+    fn goal(&self, class: Class, timeout: Duration) -> Duration {
+        let base = self.base(class);
         let allowed = (timeout.saturating_sub(base) / TIMEOUT_DIVISOR).max(MIN_DELAY);
         base + (base / JITTER_DIVISOR + self.limits.delay).min(allowed)
     }

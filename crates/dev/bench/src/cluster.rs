@@ -81,6 +81,8 @@ pub struct Cluster {
 pub struct Setup {
     /// Settings of the nodes, each as `key=value`.
     pub settings: Vec<String>,
+    /// Settings of the gateway.
+    pub gateway_settings: Vec<String>,
     /// Settings that apply to all Scatter programs. The placeholder [`PROGRAM`] in a setting is replaced by `node`,
     /// `gateway` or `admin`.
     pub common_settings: Vec<String>,
@@ -187,12 +189,13 @@ impl Cluster {
                 node.attach_disk(dir)?;
             }
         }
-        let server = |name: &str| {
+        let server = |name: &str, own: &[String]| {
             let mut server = Member::new(programs.scatter.join(format!("scatter-{name}")), name, dir, None)?;
             server.configure(&founders);
-            setup.apply(&mut server, name, &[]).map(|()| server)
+            setup.apply(&mut server, name, own).map(|()| server)
         };
-        let (gateway, admin) = (server("gateway")?, setup.admin.then(|| server("admin")).transpose()?);
+        let (gateway, admin) =
+            (server("gateway", &setup.gateway_settings)?, setup.admin.then(|| server("admin", &[])).transpose()?);
         let spare = nodes.split_off(initial);
         let seeds = nodes.iter().map(|node| node.peer).collect();
         Ok((Self { gateway: Some(gateway), admin, seeds, ..Self::new(System::Scatter, nodes, setup) }.launch()?, spare))

@@ -6,6 +6,7 @@ use scatter_api::{Failure, Reason, SessionAction, SessionReply, SessionRequest, 
 use scatter_auth::Authorized;
 use scatter_client::Client;
 use scatter_client::session::{ConditionalPut, SessionError, SessionLimit};
+use scatter_protocol::admission::Limiter;
 use scatter_protocol::command::Operation;
 use std::time::Instant;
 
@@ -40,7 +41,7 @@ pub(super) async fn put(
     until: Instant,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<WriteReply, Failure> {
-    let request_client = RequestClient::new(client, request.flow());
+    let request_client = RequestClient::for_write(client, &request, request.deadline);
     let WriteRequest { operation, extras, idempotency, deadline } = request.into_inner();
     let (Operation::Put { key, value, ttl_ms: _, condition }, Some(extras)) = (operation, extras) else {
         return Err(Failure::rejected(Reason::Malformed, "only a put can have a session or metadata"));
@@ -57,7 +58,7 @@ pub(super) fn failure(error: SessionError) -> Failure {
     let detail = error.to_string();
     match error {
         SessionError::NotFound => Failure::rejected(Reason::SessionNotFound, detail),
-        SessionError::Limit(limit) => Failure::rejected(limit_reason(limit), detail),
+        SessionError::Limit(limit) => limit_failure(limit, detail),
         SessionError::Unsupported => Failure::rejected(Reason::UpgradeIncomplete, detail),
         SessionError::NotApplied { reason } => refused(reason),
         SessionError::Unknown { .. } => Failure::unknown(Reason::Deadline, detail),
@@ -66,9 +67,10 @@ pub(super) fn failure(error: SessionError) -> Failure {
 }
 
 /// A limit of one user or session is a quota. A limit of the whole group is an overload.
-pub(super) const fn limit_reason(limit: SessionLimit) -> Reason {
-    match limit {
+pub(super) fn limit_failure(limit: SessionLimit, detail: String) -> Failure {
+    let reason = match limit {
         SessionLimit::OwnerSessions | SessionLimit::Bindings | SessionLimit::OwnerBindingBytes => Reason::Quota,
         SessionLimit::Sessions | SessionLimit::BindingBytes => Reason::Overloaded,
-    }
+    };
+    Failure::limited(reason, Limiter::Sessions, detail)
 }

@@ -359,7 +359,12 @@ impl Client {
                 client,
                 id: request.id,
                 weight,
-                origin: Origin { flow: self.first_flow + u64::from(request.hops), deadline, rounds: 1 },
+                origin: Origin {
+                    flow: self.first_flow + u64::from(request.hops),
+                    is_job: scatter_wire::flow::is_job(request.hops, self.version),
+                    deadline,
+                    rounds: 1,
+                },
                 lock_deadline,
                 reserved: None,
                 poll: None,

@@ -3,9 +3,11 @@
 //! Nodes and clients use the same [`FairQueue`]. A node's queues are in front of its adaptive windows, and a client's
 //! queues are in front of its lanes and write windows.
 
+mod limiter;
 mod queue;
 
-pub use queue::{FairQueue, Waiting};
+pub use limiter::Limiter;
+pub use queue::{FairQueue, SHEDDING_FOR, Waiting, shedding_wait};
 
 use crate::command::{Condition, Operation, Write};
 use crate::scan::MAX_PAGE_ROWS;
@@ -32,7 +34,7 @@ pub enum Priority {
     High,
     /// All other requests.
     Normal,
-    /// Large writes and the pages of backups.
+    /// Large writes and the pages of backups. Only those of a declared job yield to small requests.
     Bulk,
 }
 

@@ -21,7 +21,7 @@ const MAX_SHEDDING_WAIT: Duration = Duration::from_millis(500);
 const SHEDDING_WAIT_DIVISOR: u32 = 3;
 
 /// The queue sheds requests for this long after its last refusal.
-const SHEDDING_FOR: Duration = Duration::from_secs(1);
+pub const SHEDDING_FOR: Duration = Duration::from_secs(1);
 
 /// The minimum interval between two searches for expired requests.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
@@ -35,6 +35,12 @@ const MAX_RATE_GAP: Duration = Duration::from_secs(1);
 /// A flow must leave this fraction of its own size free, so that other flows find room in a nearly full queue.
 /// Requests of high priority may exceed the capacity by this fraction.
 const RESERVE_DIVISOR: usize = 16;
+
+/// Returns how long a new request may wait in a queue that sheds, if it could otherwise wait for `max_wait`.
+#[must_use]
+pub fn shedding_wait(max_wait: Duration) -> Duration {
+    (max_wait / SHEDDING_WAIT_DIVISOR).min(MAX_SHEDDING_WAIT)
+}
 
 /// A request that asks for a place in a [`FairQueue`].
 #[derive(Clone, Copy, Debug)]
@@ -115,6 +121,11 @@ impl<T> FairQueue<T> {
         now < self.sheds_until
     }
 
+    /// Forgets that requests have expired.
+    pub const fn stop_shedding(&mut self) {
+        self.sheds_until = Instant(0);
+    }
+
     /// Queues an item, or returns it if the request is refused.
     pub fn push(&mut self, now: Instant, request: Waiting, item: T) -> Result<(), T> {
         let (id, expires) = ((request.flow, request.demand.priority), now.after(request.max_wait));
@@ -150,7 +161,7 @@ impl<T> FairQueue<T> {
         let is_shedding = self.is_shedding(now) && request.max_wait <= self.longest_expired.saturating_mul(2);
         let Some(rate) = self.drain.per_second.filter(|_| is_shedding) else { return true };
         let ahead = self.cost.min(own_cost.saturating_mul(self.flows.len() as u64));
-        ahead as f64 / rate <= (request.max_wait / SHEDDING_WAIT_DIVISOR).min(MAX_SHEDDING_WAIT).as_secs_f64()
+        ahead as f64 / rate <= shedding_wait(request.max_wait).as_secs_f64()
     }
 
     /// Returns the item whose turn is next.

@@ -4,7 +4,7 @@ use super::cors::Cors;
 use super::{Adapter, Body, events, head};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use crate::security::SecurityContext;
-use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderName, HeaderValue};
+use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderName, HeaderValue, IF_MATCH};
 use http::{Method, Request, Response};
 use scatter_auth::{Caller, ConnectionAuth, Credentials, RequestPermit};
 use scatter_tls::{Mode, Port, Stream};
@@ -137,6 +137,10 @@ impl Admission {
             caller.admit_keep_alive()?;
             return Ok(Admitted { caller, _permit: None });
         }
+        if adapter.is_none() && is_release(request) {
+            caller.admit(true)?;
+            return Ok(Admitted { _permit: caller.acquire_permit_for(true)?, caller });
+        }
         let _permit = caller.admit(adapter.is_some() || is_long_poll || path == WATCH_PATH || is_upload(method))?;
         Ok(Admitted { caller, _permit })
     }
@@ -147,6 +151,12 @@ impl Admission {
 fn is_keep_alive(method: &Method, path: &str) -> bool {
     (method == Method::PUT && path.starts_with(SESSIONS_PATH))
         || (matches!(*method, Method::PUT | Method::DELETE) && path.starts_with("/v1/cuts/"))
+}
+
+/// Returns true for the end of a session, and for the delete of a given version, which is how a lock is released.
+fn is_release<B>(request: &Request<B>) -> bool {
+    let has_version = || request.headers().get(IF_MATCH).is_some_and(|tag| tag != "*");
+    request.method() == Method::DELETE && (request.uri().path().starts_with(SESSIONS_PATH) || has_version())
 }
 
 /// Returns true for methods with a request body. Such a request counts towards its user's limit on in-flight requests

@@ -19,6 +19,7 @@ use crate::problem::{Kind, Problem};
 use ledger::{GRACE, Ledger, Signal};
 use parking_lot::{Mutex, MutexGuard};
 use scatter_auth::Caller;
+use scatter_protocol::admission::Limiter;
 use shedding::Shedding;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -41,21 +42,22 @@ struct Shared {
     ledger: Mutex<Ledger>,
     shedding: Mutex<Shedding>,
     hasher: RandomState,
+    limiter: Limiter,
     detail: &'static str,
 }
 
 impl Budget {
     /// Creates a budget of `capacity` units. `detail` is the error message for rejected requests.
     #[must_use]
-    pub fn new(capacity: usize, detail: &'static str) -> Self {
-        Self::with_gauge(capacity, detail, Arc::default())
+    pub fn new(limiter: Limiter, capacity: usize, detail: &'static str) -> Self {
+        Self::with_gauge(limiter, capacity, detail, Arc::default())
     }
 
     /// Like [`Self::new`], and adds the units in use to `gauge`.
     #[must_use]
-    pub fn with_gauge(capacity: usize, detail: &'static str, gauge: Arc<AtomicUsize>) -> Self {
+    pub fn with_gauge(limiter: Limiter, capacity: usize, detail: &'static str, gauge: Arc<AtomicUsize>) -> Self {
         let ledger = Mutex::new(Ledger::new(capacity, gauge));
-        Self(Arc::new(Shared { ledger, shedding: Mutex::default(), hasher: RandomState::new(), detail }))
+        Self(Arc::new(Shared { ledger, shedding: Mutex::default(), hasher: RandomState::new(), limiter, detail }))
     }
 
     /// Returns a lease (a reservation in this budget) for one request of `caller`. The lease initially holds zero
@@ -95,7 +97,9 @@ impl Lease {
     }
 
     fn overloaded(&self) -> Problem {
-        Problem::new(Kind::Overloaded, self.budget.0.detail).with_retry_after(Some(GRACE))
+        Problem::new(Kind::Overloaded, self.budget.0.detail)
+            .with_limiter(self.budget.0.limiter)
+            .with_retry_after(Some(GRACE))
     }
 
     /// Grows the lease to `amount`. Returns false if too few units are free.

@@ -10,6 +10,7 @@ use http::header::{self, HeaderValue};
 use http::{Method, Request, Response};
 use prometheus::{Registry, TextEncoder};
 use scatter_auth::{Caller, Permission};
+use scatter_protocol::admission::Limiter;
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,8 +67,12 @@ impl CommonHandler {
             version: serde_json::to_vec(&version).unwrap_or_default().into(),
             openapi: openapi.into(),
             body_idle: Duration::from_secs(10),
-            bodies: Budget::new(BUFFERED_BYTES, "too many bytes of request bodies are in memory"),
-            replies: Budget::new(BUFFERED_BYTES, "too many bytes of unsent replies are in memory"),
+            bodies: Budget::new(Limiter::BodyMemory, BUFFERED_BYTES, "too many bytes of request bodies are in memory"),
+            replies: Budget::new(
+                Limiter::ReplyMemory,
+                BUFFERED_BYTES,
+                "too many bytes of unsent replies are in memory",
+            ),
             router: Routes::default().finish(),
         }
     }

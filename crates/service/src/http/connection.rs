@@ -19,6 +19,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use scatter_protocol::admission::Limiter;
 use scatter_tls::Port;
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -216,6 +217,9 @@ pub(super) async fn handle_request<H: Handler>(
         }
         Err(reply) => *reply,
     };
+    if let Some(limiter) = response.extensions().get::<Limiter>() {
+        shared.metrics.refusals.increment(*limiter as usize);
+    }
     cors.add_headers(response.headers_mut());
     *state.reply_lease.lock() = response.extensions_mut().remove();
     state.is_unframed.store(!has_chunks && response.body().size_hint().exact().is_none(), Ordering::Relaxed);

@@ -95,9 +95,12 @@ pub fn closed(id: Option<&str>, problem: Problem) -> Bytes {
 #[must_use]
 pub fn refusal(problem: Problem, uri: &Uri, headers: &HeaderMap) -> Response<Body> {
     let Some(id) = resumed_id(uri, headers).filter(|_| problem.retryable) else { return problem.response() };
-    let headers = problem.headers.clone();
+    let (headers, limiter) = (problem.headers.clone(), problem.limiter);
     let mut response = with_headers(closed(Some(id), problem).into());
     response.headers_mut().extend(headers);
+    if let Some(limiter) = limiter {
+        response.extensions_mut().insert(limiter);
+    }
     response
 }
 

@@ -1,6 +1,7 @@
 //! Metrics for open, parked and closed HTTP connections.
 
 use crate::metrics::Counters;
+use scatter_protocol::admission::Limiter;
 
 /// The connection metrics of the HTTP server.
 #[derive(Clone)]
@@ -8,6 +9,7 @@ pub struct ServerMetrics {
     pub(super) connections: prometheus::IntGauge,
     pub(super) parked: prometheus::IntGauge,
     pub(super) ended: Counters,
+    pub(super) refusals: Counters,
 }
 
 /// The reason the server closed a connection. The discriminant is the index of its counter.
@@ -42,10 +44,17 @@ impl ServerMetrics {
                 &["reason"],
                 &series,
             )?,
+            refusals: Counters::new(
+                "scatter_refusals_total",
+                "HTTP requests that a limit has refused, by limiter.",
+                &["limiter"],
+                &Vec::from_iter(Limiter::ALL.iter().map(|limiter| vec![limiter.name()])),
+            )?,
         };
         registry.register(Box::new(metrics.connections.clone()))?;
         registry.register(Box::new(metrics.parked.clone()))?;
         registry.register(Box::new(metrics.ended.clone()))?;
+        registry.register(Box::new(metrics.refusals.clone()))?;
         Ok(metrics)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Adapter, connection};
 use crate::problem::{Kind, Problem, WriteOutcome};
+use scatter_protocol::admission::Limiter;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -120,7 +121,9 @@ async fn is_liveness_probe(stream: &mut TcpStream) -> bool {
 
 fn overloaded_response(adapter: Option<Arc<dyn Adapter>>) -> Vec<u8> {
     let detail = "all connections are busy (`http.maximum_connections`, or the limit on open files)";
-    let problem = Problem::new(Kind::Overloaded, detail).with_outcome(WriteOutcome::NotApplied);
+    let problem = Problem::new(Kind::Overloaded, detail)
+        .with_limiter(Limiter::Connections)
+        .with_outcome(WriteOutcome::NotApplied);
     let response = match adapter {
         Some(adapter) => adapter.refusal(problem),
         None => problem.response(),

@@ -7,6 +7,7 @@ use super::overload::{self, LogThrottle, RejectedConnections};
 use super::table::{ServerState, TICK};
 use super::{Handler, HttpSettings};
 use crate::Shutdown;
+use scatter_protocol::admission::Limiter;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -86,6 +87,7 @@ async fn admit<H: Handler>(
 ) {
     if shared.is_full() && !shared.evict_one() {
         shared.metrics.ended.increment(CloseReason::Rejected as usize);
+        shared.metrics.refusals.increment(Limiter::Connections as usize);
         return rejected.reject(stream, adapter).await;
     }
     // An evicted connection keeps its file descriptor until its task has exited.

@@ -175,6 +175,7 @@ mod tests {
     use super::*;
     use http_body::Frame;
     use http_body_util::{BodyExt as _, Full, StreamBody};
+    use scatter_protocol::admission::Limiter;
 
     type Item = Result<Frame<Bytes>, std::convert::Infallible>;
 
@@ -193,7 +194,7 @@ mod tests {
         limits: BodyLimits,
     ) -> Result<Bytes, Problem> {
         let caller = scatter_auth::Auth::default().peer(None, None);
-        Ok(read_body(body, limits, &Budget::new(10, "full"), &caller).await?.0)
+        Ok(read_body(body, limits, &Budget::new(Limiter::BodyMemory, 10, "full"), &caller).await?.0)
     }
 
     fn pieces(pieces: &[&'static str]) -> Vec<Item> {

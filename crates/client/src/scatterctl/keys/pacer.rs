@@ -83,7 +83,7 @@ impl<'a> Pacer<'a> {
             if permit.is_none() {
                 permit = self.permits.acquire().await.ok();
             }
-            let response = self.remote.begin(request(), effect).await;
+            let response = self.remote.begin(request().header("Scatter-Priority", "bulk"), effect).await;
             let head = response.as_ref().ok();
             let is_throttled = head.is_some_and(|head| head.status() == StatusCode::TOO_MANY_REQUESTS);
             let server_delay =

@@ -16,13 +16,14 @@ use futures::{StreamExt as _, stream};
 use reqwest::header::IF_NONE_MATCH;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use scatter_client::Key;
+use scatter_protocol::txn::MAX_STEPS;
 use serde::Deserialize;
 use std::cell::Cell;
 use tokio::sync::Semaphore;
 
 /// The maximum size of a job's description in the audit log.
 const MAX_NOTE_BYTES: usize = 1024;
-/// The maximum number of keys in a batch. Other clients' writes wait while a node applies a batch.
+/// The maximum number of keys in a batch with puts. Other clients' writes wait while a node applies a batch.
 const MAX_BATCH_KEYS: usize = 256;
 /// The maximum size of a batch's keys and values. The request stays below 1 MiB, a common limit of proxies.
 const MAX_BATCH_BYTES: usize = 256 << 10;
@@ -128,8 +129,11 @@ impl<'a> Writer<'a> {
         writes: &[Write],
         mut on_done: impl FnMut(usize, bool),
     ) -> Result<(), (usize, Failure)> {
+        // A page of a prefix delete stays in one transaction.
+        let max_keys =
+            if self.creates || writes.iter().any(|it| it.value.is_some()) { MAX_BATCH_KEYS } else { MAX_STEPS };
         // The batches have equal sizes. A node would take a small one for another client's, and slow down the rest.
-        let batches = batches(writes, writes.len().div_ceil(writes.len().div_ceil(MAX_BATCH_KEYS).max(1)));
+        let batches = batches(writes, writes.len().div_ceil(writes.len().div_ceil(max_keys).max(1)));
         if self.has_transactions.get().is_none() && batches.len() < writes.len() {
             // Probe with a read. A server without the route may close the connection on a large body, which would leave
             // the outcome of a write unknown. The condition needs only the permission to write.

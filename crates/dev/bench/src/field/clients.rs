@@ -79,7 +79,17 @@ impl Clients {
 
 /// Sends a request that must succeed, and returns the body of its reply.
 pub(super) async fn send<'a>(connection: &'a mut Connection, line: &str, body: &[u8]) -> Result<&'a [u8], BoxError> {
-    match connection.exchange(line, "", body).await? {
+    send_with(connection, line, "", body).await
+}
+
+/// Like [`send`], with further header lines.
+pub(super) async fn send_with<'a>(
+    connection: &'a mut Connection,
+    line: &str,
+    headers: &str,
+    body: &[u8],
+) -> Result<&'a [u8], BoxError> {
+    match connection.exchange(line, headers, body).await? {
         (200..300, reply) => Ok(reply),
         (_, reply) => Err(format!("{line}: {}", String::from_utf8_lossy(reply)).into()),
     }

@@ -10,11 +10,12 @@ use scatter_figure::with_commas;
 use serde_json::{Value, json};
 
 use super::FieldOptions;
-use super::clients::{Clients, put, send};
+use super::clients::{Clients, put, send_with};
 use crate::cluster::{Cluster, Programs, Setup};
 use crate::connection::Connection;
 use crate::error::BoxError;
 use crate::groups::setup::{node_ids, operator};
+use crate::socket::Credentials;
 use crate::table::{Table, spread};
 use crate::workload::{Values, key_text};
 use crate::{batches, interrupt, probe};
@@ -63,18 +64,23 @@ pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -
         let dir = tempfile::tempdir_in(dir)?;
         let cluster = start(options, load, programs, dir.path())?;
         let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.http;
+        let token = &cluster.operator.header();
         let ballots = || -> Result<f64, BoxError> {
             cluster.endpoints().into_iter().map(|node| probe::metric(node, "scatter_ballots_total")).sum()
         };
         for clients in [1, 10].map(|factor| factor * load.peak_clients()) {
             let (before, replies) = (ballots()?, Replies::default());
             let step = async {
-                tokio::try_join!(load.run(gateway, clients, options, &replies), keep_session(gateway, options))
+                tokio::try_join!(
+                    load.run(gateway, token, clients, options, &replies),
+                    keep_session(gateway, token, options)
+                )
             };
             let ((), has_survived) = runtime.block_on(step)?;
             interrupt::sleep(RECOVERY)?;
-            let write =
-                async |connection: &mut Connection, ()| send(connection, "PUT /v1/kv/light", b"v").await.map(drop);
+            let write = async |connection: &mut Connection, ()| {
+                send_with(connection, "PUT /v1/kv/light", token, b"v").await.map(drop)
+            };
             let light =
                 runtime.block_on(Clients::light(gateway, Duration::from_secs(1)).run(std::iter::repeat(()), write))?;
             let millis = replies.served_millis.take();
@@ -105,7 +111,17 @@ pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -
 fn start(options: &FieldOptions, load: Load, programs: &Programs, dir: &Path) -> Result<Cluster, BoxError> {
     let all_cores = 100 * u32::try_from(std::thread::available_parallelism()?.get())?;
     let settings = [&["policy.merge=false".to_owned(), "policy.split=false".to_owned()], &options.set[..]].concat();
-    let setup = Setup { settings, admin: true, quota: Some(all_cores), ..Setup::default() };
+    let ((token, line), file) = (scatter_auth::token::generate(2), dir.join("auth.toml"));
+    let role = "role.all = { read = ['*'], write = ['*'], status = true }";
+    std::fs::write(&file, format!("{role}\nwho.load = {{ roles = ['all'], tokens = ['{line}'] }}\n"))?;
+    let setup = Setup {
+        settings,
+        gateway_settings: vec!["auth.mode=on".to_owned(), format!("auth.file={}", file.display())],
+        operator: Credentials { tls: None, token: Some(token) },
+        admin: true,
+        quota: Some(all_cores),
+        ..Setup::default()
+    };
     let (cluster, _) = Cluster::start_with(&setup, programs, dir)?;
     batches::fill(cluster.nodes[0].http, KEYS, |number| (key_text(number), Values::Text.value(super::VALUE_BYTES)))?;
     if load == Load::Transfer {
@@ -118,14 +134,14 @@ fn start(options: &FieldOptions, load: Load, programs: &Programs, dir: &Path) ->
 }
 
 /// Keeps a session alive during one step. Returns false if the session has ended.
-async fn keep_session(gateway: SocketAddr, options: &FieldOptions) -> Result<bool, BoxError> {
+async fn keep_session(gateway: SocketAddr, token: &str, options: &FieldOptions) -> Result<bool, BoxError> {
     let (mut connection, end) = (Connection::open(gateway).await?, Instant::now() + WARM_UP + options.window);
     let create = format!("POST /v1/sessions?ttl={}s", 3 * KEEP_ALIVE_INTERVAL.as_secs());
-    let session: Value = serde_json::from_slice(send(&mut connection, &create, b"").await?)?;
+    let session: Value = serde_json::from_slice(send_with(&mut connection, &create, token, b"").await?)?;
     let renew = format!("PUT /v1/sessions/{}", session["id"].as_str().ok_or("the session has no ID")?);
     while Instant::now() < end {
         tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
-        if connection.exchange(&renew, "", b"").await?.0 == 404 {
+        if connection.exchange(&renew, token, b"").await?.0 == 404 {
             return Ok(false);
         }
     }
@@ -159,11 +175,12 @@ impl Load {
     async fn run(
         self,
         gateway: SocketAddr,
+        token: &str,
         clients: usize,
         options: &FieldOptions,
         replies: &Replies,
     ) -> Result<(), BoxError> {
-        let headers = format!("request-timeout: {}ms\r\n", TIMEOUT.as_millis());
+        let headers = format!("{token}request-timeout: {}ms\r\n", TIMEOUT.as_millis());
         let begin = Instant::now() + WARM_UP;
         let measured = begin..begin + options.window;
         let client = async |_| {
@@ -175,13 +192,13 @@ impl Load {
                 let sent_at = Instant::now();
                 let (status, reply) = connection.exchange(line, &headers, body).await?;
                 match status {
-                    200..300 | 409 | 503 | 504 if !measured.contains(&Instant::now()) => {}
+                    200..300 | 409 | 429 | 503 | 504 if !measured.contains(&Instant::now()) => {}
                     200..300 => replies.served_millis.borrow_mut().push(sent_at.elapsed().as_secs_f64() * 1e3),
-                    409 | 503 => replies.refused.update(|count| count + 1),
+                    409 | 429 | 503 => replies.refused.update(|count| count + 1),
                     504 => replies.timed_out.update(|count| count + 1),
                     _ => return Err(format!("{line}: {}", String::from_utf8_lossy(reply)).into()),
                 }
-                if status == 503 {
+                if matches!(status, 429 | 503) {
                     tokio::time::sleep(TIMEOUT).await;
                 }
             }

@@ -2,18 +2,13 @@
 //!
 //! In an overloaded queue, every request waits for as long as it may. Without a limit below the timeout, each would
 //! start just before its deadline, and none would finish. A request may normally use three quarters of its time, so
-//! that a burst is served. After one has expired, the queue *sheds* that client's new requests, which wait less.
+//! that a burst is served. After one has expired, the queue *sheds* that client's new requests, which wait only as
+//! long as in any other queue that sheds.
 
+use scatter_protocol::admission::{SHEDDING_FOR, shedding_wait};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// A client's requests are shed for this long after the last of them has expired.
-const SHEDDING_FOR: Duration = Duration::from_secs(1);
-
-/// While they are shed, they wait for a quarter of their timeout, and at most for this long. That still suffices to
-/// detect a stalled transfer.
-const MAX_SHEDDING_WAIT: Duration = Duration::from_millis(1250);
 
 #[derive(Default)]
 pub(super) struct Shedding {
@@ -26,7 +21,8 @@ pub(super) struct Shedding {
 impl Shedding {
     /// Returns how long a request with this `timeout` may wait.
     pub(super) fn max_wait(&self, client: u64, timeout: Duration) -> Duration {
-        if self.cause(client, timeout).is_some() { (timeout / 4).min(MAX_SHEDDING_WAIT) } else { timeout / 4 * 3 }
+        let max_wait = timeout / 4 * 3;
+        if self.cause(client, timeout).is_some() { shedding_wait(max_wait) } else { max_wait }
     }
 
     /// Records that a request has reached its [`Self::max_wait`].

@@ -19,7 +19,7 @@ fn deadline() -> Instant {
 #[test]
 fn clients_converge_on_equal_shares() {
     let gauge = Arc::<AtomicUsize>::default();
-    let budget = Budget::with_gauge(6, "full", gauge.clone());
+    let budget = Budget::with_gauge(Limiter::Scans, 6, "full", gauge.clone());
     let leases = [1, 2, 3, 1].map(|number| take_all(&budget, &client(number)));
     assert_eq!(leases.each_ref().map(Vec::len), [6, 3, 2, 0]);
     assert_eq!(leases.each_ref().map(|all| all.iter().take_while(|lease| !lease.is_revoked()).count()), [2, 2, 2, 0]);
@@ -30,7 +30,7 @@ fn clients_converge_on_equal_shares() {
 
 #[tokio::test(start_paused = true)]
 async fn queue_serves_the_smallest_client_and_then_the_smallest_request() {
-    let budget = Budget::new(3, "full");
+    let budget = Budget::new(Limiter::Scans, 3, "full");
     let (_kept, freed) = (budget.acquire_now(&client(1), 1).unwrap(), budget.acquire_now(&client(1), 2).unwrap());
     let [large, small, other] = [1, 1, 2].map(|number| budget.lease(&client(number)));
     let (mut first, mut second) = (pin!(large.reserve(2, deadline())), pin!(small.reserve(1, deadline())));
@@ -45,7 +45,7 @@ async fn queue_serves_the_smallest_client_and_then_the_smallest_request() {
 
 #[tokio::test(start_paused = true)]
 async fn trickle_counts_as_a_stall_and_progress_does_not() {
-    let budget = Budget::new(2, "full");
+    let budget = Budget::new(Limiter::Scans, 2, "full");
     let leases = take_all(&budget, &client(1));
     leases.iter().for_each(Lease::start_transfer);
     assert!(take_all(&budget, &client(1)).is_empty());
@@ -59,7 +59,7 @@ async fn trickle_counts_as_a_stall_and_progress_does_not() {
 
 #[tokio::test(start_paused = true)]
 async fn preemption_waits_and_spares_committed_and_shared_leases() {
-    let (budget, started) = (Budget::new(6, "full"), Instant::now());
+    let (budget, started) = (Budget::new(Limiter::Scans, 6, "full"), Instant::now());
     let leases = take_all(&budget, &client(1));
     leases[5].commit(1).unwrap();
     let other = budget.lease(&client(2));
@@ -79,7 +79,8 @@ async fn request(budget: Budget, caller: Caller, timeout: Duration) -> Result<Du
 
 #[tokio::test(start_paused = true)]
 async fn overloaded_queue_refuses_early_and_serves_in_time() {
-    let (budget, timeout, mut requests) = (Budget::new(10, "full"), Duration::from_millis(500), Vec::new());
+    let (budget, timeout, mut requests) =
+        (Budget::new(Limiter::Scans, 10, "full"), Duration::from_millis(500), Vec::new());
     for _ in 0..3000 {
         requests.push(tokio::spawn(request(budget.clone(), client(1), timeout)));
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -95,7 +96,7 @@ async fn overloaded_queue_refuses_early_and_serves_in_time() {
 
 #[tokio::test(start_paused = true)]
 async fn shedding_spares_other_clients_and_longer_timeouts() {
-    let (budget, millis) = (Budget::new(1, "full"), Duration::from_millis);
+    let (budget, millis) = (Budget::new(Limiter::Scans, 1, "full"), Duration::from_millis);
     let _held = take_all(&budget, &client(3));
     let send = |number, timeout| request(budget.clone(), client(number), millis(timeout));
     assert_eq!(send(1, 400).await, Err(millis(300)));
@@ -105,7 +106,7 @@ async fn shedding_spares_other_clients_and_longer_timeouts() {
 
 #[tokio::test(start_paused = true)]
 async fn light_client_still_preempts_after_an_expiry() {
-    let budget = Budget::new(4, "full");
+    let budget = Budget::new(Limiter::Scans, 4, "full");
     let _held = take_all(&budget, &client(1));
     assert!(request(budget.clone(), client(2), GRACE).await.is_err());
     assert!(request(budget, client(2), 2 * GRACE).await.is_ok());
@@ -113,7 +114,7 @@ async fn light_client_still_preempts_after_an_expiry() {
 
 #[tokio::test(start_paused = true)]
 async fn expiry_during_an_outage_spares_the_waiting_requests() {
-    let budget = Budget::new(1, "full");
+    let budget = Budget::new(Limiter::Scans, 1, "full");
     let (held, send) = (take_all(&budget, &client(1)), || tokio::spawn(request(budget.clone(), client(1), 4 * GRACE)));
     let first = send();
     tokio::time::sleep(GRACE).await;
@@ -122,4 +123,11 @@ async fn expiry_during_an_outage_spares_the_waiting_requests() {
     tokio::time::sleep(GRACE / 2).await;
     drop(held);
     assert!(second.await.unwrap().is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn shedding_follows_the_rule_of_the_fair_queue() {
+    let budget = Budget::new(Limiter::Scans, 1, "full");
+    let (_held, send) = (take_all(&budget, &client(1)), || request(budget.clone(), client(1), 8 * GRACE));
+    assert_eq!((send().await, send().await), (Err(6 * GRACE), Err(Duration::from_millis(500))));
 }
