@@ -1,8 +1,7 @@
 //! The limits of a state machine.
 
 use crate::session::{MAX_BINDING_BYTES, MAX_BINDINGS, MAX_SESSIONS};
-use crate::types::FeatureLevel;
-use crate::types::Slot;
+use crate::types::{FeatureLevel, Slot};
 
 /// The limits on a group's deduplication state and caches. Unless marked as local, a limit affects the replicated state
 /// and must be equal on all replicas. Only tests and the simulator change the defaults.
