@@ -5,7 +5,7 @@
 //! way can still be applied only if the client had already sent it.
 
 use crate::attempts::Certainty;
-use crate::client::Client;
+use crate::client::{Client, SHED_RETRY_AFTER};
 use crate::error::{ReadError, Reason, WriteError};
 use crate::limits::{InFlightPermit, backoff};
 use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, put};
