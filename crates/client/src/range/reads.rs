@@ -1,7 +1,8 @@
 //! Drives [`RangeRead`] over the network.
 //!
 //! Each range has one read in progress, and the callers that arrive meanwhile share the next. They cannot use the
-//! running read, because it can miss a write that was acknowledged before they arrived.
+//! running read, because it can miss a write that was acknowledged before they arrived. They join it only
+//! when it begins a mark, because its result is then from a later moment.
 
 use super::{MAX_SNAPSHOT_BYTES, RangeError, Snapshot, TIMED_OUT};
 use crate::client::Client;
@@ -68,6 +69,37 @@ struct Queue {
     _permit: InFlightPermit,
 }
 
+/// The callers of a running read.
+struct Callers<'a> {
+    reads: &'a Reads,
+    subject: &'a Subject,
+    results: Mutex<Vec<watch::Sender<Option<ReadResult>>>>,
+}
+
+impl Callers<'_> {
+    /// Adds the queued callers, and returns the latest deadline.
+    fn admit(&self) -> Option<Instant> {
+        let (mut queues, mut results) = (self.reads.queues.lock(), self.results.lock());
+        let queue = queues.get_mut(self.subject)?;
+        results.push(std::mem::take(&mut queue.result));
+        results.retain(|result| !result.is_closed());
+        Some(queue.deadline)
+    }
+
+    fn finish(self, result: ReadResult) {
+        let results = self.results.into_inner();
+        results.iter().zip(std::iter::repeat(result)).for_each(|(sender, result)| drop(sender.send(Some(result))));
+    }
+
+    /// Waits until all callers have left.
+    async fn closed(&self) {
+        let open = || self.results.lock().iter().find(|result| !result.is_closed()).cloned();
+        while let Some(result) = open() {
+            result.closed().await;
+        }
+    }
+}
+
 impl Client {
     pub(super) async fn read_range(&self, spec: WatchSpec, wants_rows: bool, timeout: Option<Duration>) -> ReadResult {
         let deadline = self.deadline(timeout);
@@ -95,22 +127,23 @@ impl Client {
 /// Reads a range until no caller waits for it. All reads count towards the flow of the first caller.
 async fn serve(client: Client, subject: Subject) {
     loop {
-        let (callers, deadline, is_contended) = {
+        let (result, deadline, is_contended) = {
             let mut queues = client.shared.range_reads.queues.lock();
             let Some(queue) = queues.get_mut(&subject).filter(|queue| !queue.result.is_closed()) else {
                 return drop(queues.remove(&subject));
             };
             (std::mem::take(&mut queue.result), queue.deadline, Arc::clone(&queue.is_contended))
         };
+        let callers = Callers { reads: &client.shared.range_reads, subject: &subject, results: vec![result].into() };
         let mut read = RangeRead::new(subject.0.clone(), subject.1, rand::random(), |at| {
             client.shared.cache.view().owner(at).map(|route| route.range.end.clone())
         });
         let result = tokio::select! {
-            result = run(&client, &mut read, deadline, &is_contended) => result,
+            result = run(&client, &mut read, &callers, deadline, &is_contended) => result,
             () = callers.closed() => Err(TIMED_OUT),
         };
         let is_inexact = result.as_ref().is_ok_and(|snapshot| !snapshot.is_index_exact);
-        drop(callers.send(Some(result)));
+        callers.finish(result);
         let (resumes, deadline) = (read.abandon(), Instant::now() + RESUME_TIMEOUT);
         join_all(resumes.iter().map(|resume| client.shared.send_cut_command(resume, deadline))).await;
         if is_inexact {
@@ -119,7 +152,13 @@ async fn serve(client: Client, subject: Subject) {
     }
 }
 
-async fn run(client: &Client, read: &mut RangeRead, deadline: Instant, is_contended: &AtomicBool) -> ReadResult {
+async fn run(
+    client: &Client,
+    read: &mut RangeRead,
+    callers: &Callers<'_>,
+    mut deadline: Instant,
+    is_contended: &AtomicBool,
+) -> ReadResult {
     let (shared, mut demand, mut calls) = (&client.shared, Demand::READ, FuturesUnordered::new());
     let reserve = |bytes| shared.range_reads.memory.try_acquire_many(bytes as u32).map_err(|_| shared.shed_range());
     let (mut memory, mut was_marking, mut last_mark) = (reserve(0)?, false, None);
@@ -129,6 +168,7 @@ async fn run(client: &Client, read: &mut RangeRead, deadline: Instant, is_conten
                 await_window(began).await;
             }
             last_mark = Some(Instant::now());
+            deadline = callers.admit().unwrap_or(deadline);
         }
         was_marking = read.is_marking();
         for RangeCall { token, request } in read.take_calls() {

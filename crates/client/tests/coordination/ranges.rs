@@ -141,3 +141,22 @@ async fn snapshot_resumes_its_groups_after_a_cancellation_or_a_timeout() {
         assert_eq!(Vec::from_iter(paused.into_values()), [false; 2]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn caller_joins_a_running_read_only_before_its_mark() {
+    let (node, client) = start().await;
+    node.split(key("k/1").position());
+    node.inject(|_, body| matches!(node::txn_command(body), Some(TxnCommand::Resolve { .. })).then_some(Fault::Hang));
+    client.commit(Txn::new().then([Op::put(&key("k/0"), "a"), Op::put(&key("k/1"), "a")])).await.unwrap();
+    // The read takes its only mark after three delays, of 7 ms in total.
+    let read = async |after_ms| {
+        tokio::time::sleep(Duration::from_millis(after_ms)).await;
+        client.snapshot(&prefix(), false, Some(HOUR)).await.unwrap()
+    };
+    let heal = async {
+        pass(1).await;
+        node.heal();
+    };
+    let (first, before, after, ()) = tokio::join!(read(0), read(3), read(500), heal);
+    assert!(std::sync::Arc::ptr_eq(&first, &before) && !std::sync::Arc::ptr_eq(&first, &after));
+}

@@ -6,8 +6,8 @@ use std::time::Duration;
 /// The time between the starts of two windows, also in release 0.3.0.
 pub const WINDOW_PERIOD_MICROS: u64 = 1_200_000;
 
-/// A reader aims this far into a window, because a leader's clock may be behind.
-const MARGIN_MICROS: u64 = 40_000;
+/// A reader aims this far into a window, because a leader's clock may be behind or ahead.
+const MARGIN_MICROS: u64 = 140_000;
 
 /// Returns how long a reader waits before it repeats a mark. An attempt that would overlap the start of a window waits
 /// for it. Distant readers then miss no window, and all readers share one pause.

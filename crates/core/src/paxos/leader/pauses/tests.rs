@@ -1,4 +1,6 @@
 //! Readers in a loop take marks at three leaders, whose groups are written whenever they are not paused.
+//!
+//! A reader continues at its own `Resume`, although a real reply waits for the end of a shared pause.
 
 use super::*;
 use crate::time::Wall;
@@ -23,12 +25,12 @@ struct Reader {
 
 /// Runs one reader for each round trip time. Neighbouring readers share one of their two leaders. Returns the longest
 /// total pause of a leader, and the longest read. Clients of release 0.3.0 do not aim at the windows.
-fn run(round_trips_ms: &[u64], skew_ms: u64, aims: bool) -> (u64, u64) {
+fn run(round_trips_ms: &[u64], skew_ms: i64, aims: bool) -> (u64, u64) {
     let (mut leaders, mut paused_ms, mut longest_ms) = (<[Pauses; 3]>::default(), [0; 3], 0);
     let count = round_trips_ms.len() as u64;
     let mut readers = Vec::from_iter((0..count).map(|id| Reader { id, next_ms: id * 7, ..Reader::default() }));
     for ms in 0..RUN_MS {
-        let now = |leader: usize| at(ms, ms + skew_ms * (leader as u64 % 2));
+        let now = |leader: usize| at(ms, ms.saturating_add_signed(if leader == 1 { skew_ms } else { 0 }));
         for (index, reader) in readers.iter_mut().enumerate().filter(|(_, reader)| reader.next_ms == ms) {
             let (round_trip, mut is_marked) = (round_trips_ms[index], reader.is_marking);
             for leader in [1, index % 2 * 2] {
@@ -65,6 +67,8 @@ fn readers_in_a_loop_get_a_tenth_of_the_time_and_none_starves() {
         (&[10; 100], 20, true, 1_600),
         (&[2, 3, 4, 5, 150], 0, true, 4_500),
         (&[100, 110, 120, 130], 20, true, 4_500),
+        (&[2, 3, 4, 5, 150], -130, true, 4_500),
+        (&[2, 3, 4, 5, 150], 130, true, 4_500),
         (&[300], 0, true, 4_500),
     ] {
         let (paused_ms, longest_ms) = run(round_trips_ms, skew_ms, aims);
