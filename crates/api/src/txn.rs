@@ -20,7 +20,8 @@ use scatter_auth::{Authorized, Caller, Permission};
 use scatter_protocol::admission::{Demand, Priority};
 use scatter_protocol::txn::{Action, MAX_TRANSACTION_BYTES, OpResult, Transaction, TxnResult};
 use scatter_service::http::{
-    Body, BodyLimits, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES, read_body, reject_content_encoding,
+    Body, BodyLimits, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES, SMALL_REQUEST_BYTES, read_body,
+    reject_content_encoding,
 };
 use scatter_service::{Kind, Problem, WriteOutcome};
 use std::sync::Arc;
@@ -74,6 +75,10 @@ impl<B: Backend> Transactions<B> {
         let _counted = lease.is_none().then(|| metrics.small_body(text.len()));
         // The credential may have expired or been revoked during the upload.
         let caller = &caller.refreshed();
+        if text.len() > SMALL_REQUEST_BYTES {
+            // This is no lock release, so a user over its share is refused before the parsing.
+            drop(caller.acquire_permit()?);
+        }
         let (transaction, has_else) = parse::transaction(text, self.settings.maximum_value_bytes)?;
         let _permit = caller.acquire_permit_for(Demand::of_transaction(&transaction).priority == Priority::High)?;
         let request = caller.authorize(TxnRequest {

@@ -12,7 +12,9 @@ use scatter_auth::Permission;
 use scatter_protocol::scan::Scan;
 use scatter_protocol::txn::MAX_TRANSACTION_BYTES;
 use scatter_protocol::types::Version;
-use scatter_service::http::{AuditGuard, BodyLimits, Lease, RequestBody, read_body, reject_content_encoding};
+use scatter_service::http::{
+    AuditGuard, BodyLimits, Lease, RequestBody, SMALL_REQUEST_BYTES, read_body, reject_content_encoding,
+};
 use scatter_service::{Kind, Problem, WriteOutcome};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -195,6 +197,10 @@ impl Call<'_> {
 
     pub(crate) async fn transaction(&mut self, body: RequestBody) -> Answer {
         let (text, _memory) = self.upload(body, 2 * MAX_TRANSACTION_BYTES, None).await?;
+        if text.len() > SMALL_REQUEST_BYTES {
+            // This is no lock release, so a user over its share is refused before the parsing.
+            drop(self.caller.acquire_permit()?);
+        }
         let ops = parse_ops(text, self.host.settings().maximum_value_bytes)?;
         let releases = |op: &Op| matches!(op.verb, Verb::Unlock(_) | Verb::DeleteCas(_));
         self.is_urgent = ops.len() <= MAX_RELEASE_OPS && ops.iter().any(releases);

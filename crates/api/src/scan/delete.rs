@@ -74,8 +74,13 @@ impl<B: Backend> Scans<B> {
         let mut margin = timeout / 5;
         loop {
             let (caller, page_started) = (caller.refreshed(), Instant::now());
-            let Some(next) = self.delete_page(rest.clone(), deleted, &caller, deadline).await? else { return Ok(()) };
-            margin = margin.max(2 * page_started.elapsed());
+            // Only the early pages yield, for up to a third of the timeout, so that yielding does not end the request.
+            let yields = page_started < started + timeout / 5;
+            let max_yield = if yields { timeout / 3 } else { Duration::ZERO };
+            let Some(next) = self.delete_page(rest.clone(), deleted, &caller, yields, deadline).await? else {
+                return Ok(());
+            };
+            margin = margin.max(2 * page_started.elapsed().saturating_sub(max_yield));
             if next == *rest {
                 tokio::time::sleep(STALLED_PAGE_DELAY).await;
             }
@@ -97,6 +102,7 @@ impl<B: Backend> Scans<B> {
         scan: Scan,
         deleted: &mut u64,
         caller: &Caller,
+        yields: bool,
         deadline: Instant,
     ) -> Result<Option<Scan>, Problem> {
         let (limit, consistency) = (MAX_STEPS as u32, Consistency::Linearizable);
@@ -116,7 +122,7 @@ impl<B: Backend> Scans<B> {
             idempotency_key: None,
             deadline: deadline.into(),
         })?;
-        let result = self.backend.transact(request.in_job(true)).await;
+        let result = self.backend.transact(request.in_job(yields)).await;
         let results = result.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))?.results;
         *deleted += results.iter().filter(|result| **result == OpResult::Deleted { existed: true }).count() as u64;
         Ok(page.rest)

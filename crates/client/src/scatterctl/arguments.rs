@@ -348,8 +348,8 @@ pub(crate) enum Consistency {
 pub(crate) struct Delete {
     /// The key to delete
     pub(crate) key: Option<OsString>,
-    /// Deletes all keys with this prefix, after showing their number and asking for confirmation. Only each batch of up
-    /// to 1,000 keys is atomic
+    /// Deletes all keys with this prefix, after showing their number and asking for confirmation. It uses transactions
+    /// of up to 1,000 keys, and is not atomic as a whole
     #[arg(long, conflicts_with_all = ["if_version", "idempotency_key"])]
     pub(crate) prefix: Option<OsString>,
     /// Skips the confirmation prompt

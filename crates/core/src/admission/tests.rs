@@ -242,3 +242,18 @@ fn job_yields_for_a_third_of_its_timeout_and_is_never_shed() {
     model.send(1, 100, 3000);
     assert_eq!(model.refused_early, 0);
 }
+
+#[test]
+fn mixed_sizes_on_a_jittery_disk_are_not_overload() {
+    let mut model = Model::new(10, 0);
+    model.run(30_000, |model| {
+        let step = model.now / 25;
+        model.cost = [130, 1, 1024, 1, 1024, 1, 4096, 1][step as usize % 8];
+        // One fsync in five is slow, and 1 MiB adds 50 ms.
+        model.distance = if step.is_multiple_of(5) { 150 } else { 40 } + u64::from(model.cost) / 20;
+        model.send(model.cost.min(2).into(), usize::from(model.now.is_multiple_of(25)), 5000);
+    });
+    model.run(5000, |_| {});
+    assert_eq!(model.served.len(), 1200);
+    assert!(model.longest_latency(1) < 1000, "small writes took {} ms", model.longest_latency(1));
+}

@@ -122,8 +122,11 @@ impl Lease {
     pub async fn reserve(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
         let (shedding, begun) = (&self.budget.0.shedding, Instant::now());
         let timeout = deadline.saturating_duration_since(begun);
-        let expires = begun + shedding.lock().max_wait(self.client, timeout);
-        self.ledger().request(self.id, amount);
+        let max_wait = shedding.lock().max_wait(self.client, timeout);
+        // Shedding shortens the wait, which must not take away the chance to preempt.
+        let grace = if max_wait <= GRACE && shedding::usual_wait(timeout) > GRACE { max_wait / 2 } else { GRACE };
+        let expires = begun + max_wait;
+        self.ledger().request(self.id, amount, begun + grace);
         loop {
             let changed = self.signal.changed.notified();
             if self.ledger().poll(self.id) {

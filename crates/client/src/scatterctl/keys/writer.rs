@@ -129,7 +129,7 @@ impl<'a> Writer<'a> {
         writes: &[Write],
         mut on_done: impl FnMut(usize, bool),
     ) -> Result<(), (usize, Failure)> {
-        // A page of a prefix delete stays in one transaction.
+        // A page of a prefix delete stays in one transaction, within the limits on bytes and partitions.
         let max_keys =
             if self.creates || writes.iter().any(|it| it.value.is_some()) { MAX_BATCH_KEYS } else { MAX_STEPS };
         // The batches have equal sizes. A node would take a small one for another client's, and slow down the rest.

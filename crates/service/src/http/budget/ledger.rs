@@ -42,7 +42,7 @@ struct Queued {
     client_holds: usize,
     wanted: usize,
     id: u64,
-    since: Instant,
+    preempts_at: Instant,
 }
 
 /// The state of a budget. Operations on a revoked lease do nothing, because its entry has been removed.
@@ -54,7 +54,7 @@ pub(super) struct Ledger {
     entries: BTreeMap<u64, Entry>,
     /// The units held by each client. Clients that hold nothing have no entry.
     holdings: HashMap<u64, usize>,
-    /// Each client's queued requests, as a map from (wanted units, lease ID) to arrival time.
+    /// Each client's queued requests, as a map from (wanted units, lease ID) to the time from which it preempts.
     queues: HashMap<u64, BTreeMap<(usize, u64), Instant>>,
     next_search: Instant,
 }
@@ -93,13 +93,13 @@ impl Ledger {
     }
 
     /// Grows lease `id` to `amount` units. If that is not possible now, queues a request for the missing units.
-    pub(super) fn request(&mut self, id: u64, amount: usize) {
+    pub(super) fn request(&mut self, id: u64, amount: usize, preempts_at: Instant) {
         if !self.try_reserve(id, amount)
             && let Some(wanted) = self.missing(id, amount)
             && let Some(entry) = self.entries.get_mut(&id)
         {
             (entry.wanted, entry.progress) = (wanted, None);
-            self.queues.entry(entry.client).or_default().insert((wanted, id), Instant::now());
+            self.queues.entry(entry.client).or_default().insert((wanted, id), preempts_at);
         }
     }
 
@@ -107,7 +107,7 @@ impl Ledger {
     pub(super) fn poll(&mut self, id: u64) -> bool {
         if !self.queues.is_empty() && Instant::now() >= self.next_search {
             while let Some(first) = self.first_queued(self.capacity)
-                && self.reclaim(first.id, first.wanted, first.since.elapsed() >= GRACE)
+                && self.reclaim(first.id, first.wanted, Instant::now() >= first.preempts_at)
             {
                 self.grant(first);
             }
@@ -186,8 +186,8 @@ impl Ledger {
     /// Returns the next queued request that wants at most `limit` units.
     fn first_queued(&self, limit: usize) -> Option<Queued> {
         let heads = self.queues.iter().filter_map(|(client, queue)| {
-            let (&(wanted, id), &since) = queue.first_key_value()?;
-            (wanted <= limit).then(|| Queued { client_holds: self.held_by(*client), wanted, id, since })
+            let (&(wanted, id), &preempts_at) = queue.first_key_value()?;
+            (wanted <= limit).then(|| Queued { client_holds: self.held_by(*client), wanted, id, preempts_at })
         });
         heads.min()
     }

@@ -10,6 +10,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// Returns how long a request may wait while its client is not shed.
+pub(super) fn usual_wait(timeout: Duration) -> Duration {
+    timeout / 4 * 3
+}
+
 #[derive(Default)]
 pub(super) struct Shedding {
     /// The end of each client's shedding, and the timeout of the request that started it. The map holds only the
@@ -21,7 +26,7 @@ pub(super) struct Shedding {
 impl Shedding {
     /// Returns how long a request with this `timeout` may wait.
     pub(super) fn max_wait(&self, client: u64, timeout: Duration) -> Duration {
-        let max_wait = timeout / 4 * 3;
+        let max_wait = usual_wait(timeout);
         if self.cause(client, timeout).is_some() { shedding_wait(max_wait) } else { max_wait }
     }
 

@@ -131,3 +131,11 @@ async fn shedding_follows_the_rule_of_the_fair_queue() {
     let (_held, send) = (take_all(&budget, &client(1)), || request(budget.clone(), client(1), 8 * GRACE));
     assert_eq!((send().await, send().await), (Err(6 * GRACE), Err(Duration::from_millis(500))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn shed_client_still_preempts() {
+    let budget = Budget::new(Limiter::Scans, 10, "full");
+    let _held = Vec::from_iter((0..10).map(|nth| budget.acquire_now(&client(nth / 6), 1).unwrap()));
+    assert!(request(budget.clone(), client(1), GRACE).await.is_err());
+    assert!(request(budget, client(1), 2 * GRACE).await.is_ok());
+}
