@@ -103,9 +103,9 @@ impl Pauses {
         let period = match self.repaid_at.since(now.instant) / PAUSE_SHARE {
             debt if debt <= PAUSE_BURST => return MAX_PAUSE,
             // Readers in a loop would otherwise fill each window, and the debt would stay high.
-            debt if debt <= HIGH_DEBT && has_waited => WINDOW_PERIOD_MICROS,
-            debt if debt > HIGH_DEBT && debt <= MAX_DEBT => SLOW_PERIODS * WINDOW_PERIOD_MICROS,
-            _ => return Duration::ZERO,
+            debt if !has_waited || debt > MAX_DEBT => return Duration::ZERO,
+            debt if debt <= HIGH_DEBT => WINDOW_PERIOD_MICROS,
+            _ => SLOW_PERIODS * WINDOW_PERIOD_MICROS,
         };
         Duration::from_micros(if now.wall.0 % period < WINDOW_MICROS { WINDOW_MICROS } else { 0 })
     }

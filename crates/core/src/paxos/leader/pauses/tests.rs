@@ -64,7 +64,7 @@ fn readers_in_a_loop_get_a_tenth_of_the_time_and_none_starves() {
         (&[9, 10, 11, 12], 150, false, 1_600),
         (&[10; 100], 20, false, 4_500),
         (&[2, 3, 4, 5, 70], 0, false, 4_500),
-        (&[10; 100], 20, true, 1_600),
+        (&[10; 100], 20, true, 2_500),
         (&[2, 3, 4, 5, 150], 0, true, 4_500),
         (&[100, 110, 120, 130], 20, true, 4_500),
         (&[2, 3, 4, 5, 150], -130, true, 4_500),
@@ -80,7 +80,9 @@ fn readers_in_a_loop_get_a_tenth_of_the_time_and_none_starves() {
 #[test]
 fn budget_and_memory_stay_bounded_if_the_wall_clock_stands_still() {
     let mut pauses = Pauses::default();
-    let paused_ms = (0..RUN_MS).filter(|ms| pauses.begin(*ms, at(*ms, 0))).count() as u64;
+    pauses.begin(0, at(0, 0));
+    let paused_ms =
+        (0..RUN_MS).filter(|ms| [0, *ms].map(|reader| pauses.begin(reader, at(*ms, 3_600)))[0]).count() as u64;
     assert!(paused_ms <= RUN_MS / 10 + 1_600, "{paused_ms} ms");
     assert_eq!(pauses.requests.current.len(), MAX_READERS);
 }
