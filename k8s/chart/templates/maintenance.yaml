@@ -3,7 +3,7 @@
 {{- include "scatter.objects" (list . "maintenance" "Pod") }}
 {{- end }}
 
-{{/* Runs one command on a node's volume. It is never part of a release, where a rollback would repeat the command. */}}
+{{/* Runs one command on a node's volume. Upgrades refuse it, because a rollback would repeat the command. */}}
 {{- define "scatter.maintenance.Pod" -}}
 {{- if .Release.IsUpgrade }}{{ fail "maintenance.command is only for `helm template --show-only templates/maintenance.yaml`" }}{{ end }}
 {{- $values := .Values.maintenance }}

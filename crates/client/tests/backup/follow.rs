@@ -22,7 +22,7 @@ fn sample_with(puts: &[(&str, u64)]) -> Data {
 }
 
 impl Setup {
-    fn follow(&self, arguments: &str) -> Child {
+    pub(super) fn follow(&self, arguments: &str) -> Child {
         self.mock.lock().data = sample_with(&[]);
         self.spawn("", &format!("backup follow --every 50ms {arguments} 2>log"))
     }

@@ -1,4 +1,4 @@
-//! `backup undo` with scripted changes. Their versions are far from the clock, so they tell no time.
+//! `backup undo` with scripted changes. Most versions are far from the clock, so they tell no time.
 
 use crate::backup::follow::put;
 use crate::backup::mock::Fault::Hang;
@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::os::fd::FromRawFd as _;
 use std::ptr::null_mut;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 const WRITE: &str = "PUT /v1/kv/";
 
@@ -64,10 +64,39 @@ async fn interrupted_undo_continues_only_with_absolute_times() {
         setup.wait_for_faults().await;
         signal(&undo, how);
         finish(undo, code, &format!("{period}\nfound up to 1 key to restore")).await;
-        finish(run("--from '1h ago' --to latest"), Some(2), &period).await;
     }
+    let later = setup.follow_once("t").await;
+    setup.take_data();
+    finish(run(&format!("--from {from} --to latest --prefix users/")), Some(2), &period).await;
     finish(run(&period), Some(0), "restored 1 key").await;
-    finish(run("--from '1h ago' --to latest"), Some(1), "before the first restore point").await;
+    setup.take_data();
+    finish(run(&format!("--from {from} --to latest")), Some(0), &later).await;
+}
+
+#[tokio::test]
+async fn relative_start_does_not_revert_earlier_repairs() {
+    let setup = Setup::new().await;
+    let [from, to] = damage(&setup).await;
+    setup.inject(WRITE, &[Hang]);
+    let mut undo = setup.spawn("", &format!("backup undo t --from {from} --to {to} --prefix users/"));
+    setup.wait_for_faults().await;
+    undo.kill().await.unwrap();
+    let _follower = setup.follow("t");
+    setup.expect(2, "backup undo t --from '1ms ago' --to now", "revert the repairs").await;
+    setup.expect(0, "backup undo t --from '1ms ago' --to now --prefix other/", "restored 0 keys").await;
+}
+
+#[tokio::test]
+async fn versions_from_the_clock_divide_the_changes_between_two_restore_points() {
+    let setup = Setup::new().await;
+    let from = humantime::parse_rfc3339(&setup.follow_once("t").await).unwrap() + Duration::from_millis(1);
+    let version = u64::try_from(from.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_micros()).unwrap() + 1;
+    setup.deliver(version, &[delete("users/1", version)]);
+    setup.follow_once("t").await;
+    setup.take_data();
+    let [from, to] = [from - Duration::from_millis(1), from].map(humantime::format_rfc3339);
+    setup.expect(0, &format!("backup undo t --from {from} --to {to}"), "restored 0 keys").await;
+    setup.expect(0, &format!("backup undo t --from {to} --to latest"), "restored 1 key").await;
 }
 
 #[tokio::test]

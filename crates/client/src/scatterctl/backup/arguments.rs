@@ -1,6 +1,6 @@
 //! The arguments of `backup` and `restore`. Doc comments in this module become `--help` texts.
 
-use super::moment::{Start, When};
+use super::moment::{Bound, When};
 use crate::duration::{duration, time_to_live};
 use clap::{Args, Subcommand, value_parser};
 use std::ffi::OsString;
@@ -82,11 +82,11 @@ pub(crate) struct Undo {
     pub(super) source: PathBuf,
     /// A time before the first bad write: 2027-01-31T14:30:00Z, 14:30 or '10m ago'; to repeat a run, pass the times
     /// that it has printed
-    #[arg(long, value_name = "TIME", value_parser = Start::parse)]
-    pub(super) from: Start,
+    #[arg(long, value_name = "TIME", value_parser = Bound::parse)]
+    pub(super) from: Bound,
     /// A time after the last bad write; `now` waits for the next restore point
-    #[arg(long, value_name = "TIME", value_parser = When::parse)]
-    pub(super) to: When,
+    #[arg(long, value_name = "TIME", value_parser = Bound::parse)]
+    pub(super) to: Bound,
     /// Reverts only the keys with this prefix; may be repeated
     #[arg(long)]
     pub(super) prefix: Vec<OsString>,

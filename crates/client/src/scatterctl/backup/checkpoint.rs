@@ -8,12 +8,11 @@ use crate::keys::Write;
 use crate::output::print_stderr;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
-/// The maximum size of a checkpoint file. It holds one key.
-const MAX_BYTES: u64 = 64 << 10;
+/// The maximum size of a checkpoint file. It holds one key, or the prefixes of recent undos.
+const MAX_BYTES: u64 = 1 << 20;
 
 #[derive(Serialize, Deserialize, Default)]
 pub(super) struct Progress {
@@ -50,22 +49,17 @@ impl Progress {
 
 pub(super) struct Checkpoint {
     dir: PathBuf,
-    /// The file name, which is derived from the prefixes and the gateway.
+    /// The file name, which is derived from the command and its job.
     name: String,
     has_warned: bool,
 }
 
 impl Checkpoint {
     pub(super) fn new(selection: &Selection, gateway: &str) -> Self {
-        Self::named("restore", &[selection.from.as_slice(), &selection.to, gateway.as_bytes()].map(sha256).concat())
+        Self::new_for("restore", &[selection.from.as_slice(), &selection.to, gateway.as_bytes()].map(sha256).concat())
     }
 
-    pub(super) fn for_undo(selections: &[Selection], gateway: &str) -> Self {
-        let prefixes = BTreeSet::from_iter(selections.iter().map(|selection| sha256(&selection.from)));
-        Self::named("undo", &(String::from_iter(prefixes) + gateway))
-    }
-
-    fn named(command: &str, job: &str) -> Self {
+    pub(super) fn new_for(command: &str, job: &str) -> Self {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
         Self {
@@ -103,7 +97,7 @@ impl Checkpoint {
     }
 
     pub(super) fn remove(self) {
-        // The command is complete, so a remaining checkpoint is no reason to fail.
+        // The restore is complete, so a remaining checkpoint is no reason to fail.
         let _ = folder::delete(&self.dir, &self.name);
     }
 }

@@ -143,8 +143,17 @@ impl Follower<'_> {
                     _ = &mut successor_due => break,
                 }
             }
+            // A new chain would leave its cut open when the time runs out.
+            if *self.is_stopping.borrow() {
+                break;
+            }
         }
-        Ok(())
+        while let Some(end) = tasks.next().await {
+            if end? == End::Stopped {
+                return Ok(());
+            }
+        }
+        Err(gap("the chain has ended"))
     }
 
     /// Returns the target's last restore point, if its chain is intact.

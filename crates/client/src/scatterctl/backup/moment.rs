@@ -60,17 +60,20 @@ pub(super) enum When {
     Latest,
 }
 
-/// The start of a period on the command line.
+/// One end of a period on the command line.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Start {
+pub(super) struct Bound {
     pub(super) when: When,
     /// True if the same text means a later time in a later run.
     pub(super) is_relative: bool,
 }
 
-impl Start {
+impl Bound {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        Ok(Self { when: When::parse(text)?, is_relative: text.trim().ends_with("ago") })
+        Ok(Self {
+            when: When::parse(text)?,
+            is_relative: ["ago", "now", "latest"].iter().any(|word| text.trim().ends_with(word)),
+        })
     }
 }
 

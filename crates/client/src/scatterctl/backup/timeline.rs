@@ -88,8 +88,10 @@ impl Timeline {
     }
 
     pub(super) fn warn_of_damage(&self) {
-        for failure in self.chains.iter().filter(|chain| !chain.is_incomplete()).filter_map(|it| it.check().err()) {
-            print_stderr(&format!("warning: {}", failure.text));
+        for chain in self.chains.iter().filter(|chain| !chain.is_incomplete()) {
+            let Err(Failure { text, .. }) = chain.check() else { continue };
+            let doubt = if chain.cluster.is_none() { "; that chain may be of another cluster" } else { "" };
+            print_stderr(&format!("warning: {text}{doubt}"));
         }
     }
 

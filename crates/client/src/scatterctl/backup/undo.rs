@@ -1,13 +1,13 @@
 //! `scatterctl backup undo`: announces the keys that changed in a period, and writes their earlier state conditionally.
 
 mod edge;
+mod history;
 mod period;
 mod plan;
 
 use super::arguments::Undo;
-use super::checkpoint::Checkpoint;
 use super::data_file::Selection;
-use super::moment::{Moment, When};
+use super::moment::Moment;
 use super::signals::Signals;
 use super::sorter::Row;
 use super::store::Store;
@@ -21,19 +21,17 @@ use crate::remote::{Remote, any_key_path};
 use crate::response::{self, HttpResponse};
 use crate::server::Effect;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use history::History;
 use percent_encoding::percent_decode;
 use plan::{Difference, Plan};
 use reqwest::Method;
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::io::{self, IsTerminal as _};
 
 /// The number of keys that are read and written at once.
 const MAX_CONCURRENT_KEYS: usize = 32;
-/// The writes of an interrupted run are assumed to end within this time of its start.
-const MAX_RUN_MS: u64 = 86_400_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -59,25 +57,17 @@ impl Action {
     }
 }
 
-/// The checkpoint of a run that has not finished.
-#[derive(Serialize, Deserialize)]
-struct Unfinished {
-    started_ms: u64,
-    /// The options that state its period in absolute times.
-    period: String,
-}
-
 pub(super) async fn undo(remote: &Remote, output: &Output, options: Undo) -> Result<(), Failure> {
-    let (plan, mut checkpoint) = prepare(remote, &options).await.map_err(unwritten)?;
+    let (plan, mut history) = prepare(remote, &options).await.map_err(unwritten)?;
     let Plan { from, to, .. } = plan;
     let period = format!("--from {from} --to {to}");
     let is_interactive = !options.yes && !options.dry_run && io::stdin().is_terminal() && io::stderr().is_terminal();
     if announce(&plan, &options, &period).map_err(temporary_error).map_err(unwritten)? && is_interactive {
         confirm("This also reverts the correct writes of that period.")?;
     }
-    let (mut signals, is_first_run) = (Signals::install()?, checkpoint.load::<Unfinished>().is_err());
+    let mut signals = Signals::install()?;
     if !options.dry_run {
-        checkpoint.save(&Unfinished { started_ms: Moment::now().0, period: period.clone() }).await;
+        history.save().await;
     }
     let audit_note = Cell::new(Some(format!("undo from {} to {}", from.utc(), to.utc())));
     let job = Job {
@@ -88,9 +78,11 @@ pub(super) async fn undo(remote: &Remote, output: &Output, options: Undo) -> Res
         has_written: Cell::new(false),
     };
     let result = signals.guard(job.run(&plan)).await;
-    let is_harmless = |failure: &Failure| failure.exit == Exit::Denied && is_first_run && !job.has_written.get();
-    if !options.dry_run && result.as_ref().err().is_none_or(is_harmless) {
-        checkpoint.remove();
+    match &result {
+        _ if options.dry_run => {}
+        Ok(counts) => history.finish(counts[Action::Doubt as usize] == 0, job.has_written.get()).await,
+        Err(failure) if failure.exit == Exit::Denied && !job.has_written.get() => history.forget().await,
+        Err(_) => {}
     }
     let [restored, deleted, skipped, in_doubt, unchanged] = result.map_err(|Failure { exit, text, .. }| {
         let exit = if options.dry_run { exit } else { bulk_exit_code(exit) };
@@ -110,26 +102,17 @@ pub(super) async fn undo(remote: &Remote, output: &Output, options: Undo) -> Res
     if left.is_empty() { Ok(()) } else { Err(Failure::new(Exit::ConditionFailed, left.join("; "))) }
 }
 
-async fn prepare(remote: &Remote, options: &Undo) -> Result<(Plan, Checkpoint), Failure> {
+async fn prepare(remote: &Remote, options: &Undo) -> Result<(Plan, History), Failure> {
     let select = |prefix| prefix_bytes(prefix).map(|from| Selection { to: from.clone(), from });
     let selections = options.prefix.iter().map(Some).chain(options.prefix.is_empty().then_some(None)).map(select);
     let selections = selections.collect::<Result<Vec<_>, _>>()?;
-    if options.from.when >= options.to {
+    if options.from.when >= options.to.when {
         return Err(Failure::new(Exit::Usage, "--from must be earlier than --to"));
     }
-    let checkpoint = Checkpoint::for_undo(&selections, remote.url());
-    // By now, the same relative time may lie inside the damage. The run would then revert its predecessor's repairs.
-    if options.from.is_relative
-        && let Ok(Unfinished { started_ms, period }) = checkpoint.load()
-        && options.from.when < When::At(Moment(started_ms.saturating_add(MAX_RUN_MS)))
-    {
-        let text =
-            format!("an undo of these keys has not finished, so --from must be absolute; continue with {period}");
-        return Err(Failure::new(Exit::Usage, text));
-    }
     let source = Store::open(&options.source)?;
-    let edges = period::edges(remote, &source, options, &selections).await?;
-    Ok((Plan::new(&source, edges, &selections, options.include_doubtful).await?, checkpoint))
+    let [from, to] = period::edges(remote, &source, options, &selections).await?;
+    let history = History::open(&to.point.point.base.cluster, options, from.time, to.time)?;
+    Ok((Plan::new(&source, [from, to], &selections, options.include_doubtful).await?, history))
 }
 
 /// Prints the period and the numbers of keys. Returns true if there may be something to write.

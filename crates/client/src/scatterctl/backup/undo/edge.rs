@@ -53,14 +53,14 @@ struct Evidence {
     is_ahead: bool,
     /// The highest version that has arrived before the time.
     highest_before: u64,
-    /// The lowest version that has arrived since, and the lowest of those that were late.
+    /// The lowest version that has arrived since, and the lowest of those that may have been written since.
     lowest_after: u64,
-    lowest_late: u64,
+    lowest_unproven: u64,
 }
 
 impl Evidence {
     const fn new(time: Moment) -> Self {
-        Self { time, is_ahead: false, highest_before: 0, lowest_after: u64::MAX, lowest_late: u64::MAX }
+        Self { time, is_ahead: false, highest_before: 0, lowest_after: u64::MAX, lowest_unproven: u64::MAX }
     }
 
     fn add(&mut self, version: u64, received_ms: u64) {
@@ -70,8 +70,9 @@ impl Evidence {
             return;
         }
         self.lowest_after = self.lowest_after.min(version);
-        if received_ms.saturating_sub(version / VERSIONS_PER_MS) > MAX_DISAGREEMENT_MS {
-            self.lowest_late = self.lowest_late.min(version);
+        let written_ms = version / VERSIONS_PER_MS;
+        if written_ms >= self.time.0 || received_ms.saturating_sub(written_ms) > MAX_DISAGREEMENT_MS {
+            self.lowest_unproven = self.lowest_unproven.min(version);
         }
     }
 
@@ -80,7 +81,7 @@ impl Evidence {
             return [self.lowest_after.saturating_sub(1), u64::MAX];
         }
         let latest = self.highest_before.max(self.time.0.saturating_mul(VERSIONS_PER_MS));
-        [latest.min(self.lowest_late.saturating_sub(1)), latest]
+        [latest.min(self.lowest_unproven.saturating_sub(1)), latest]
     }
 }
 
@@ -94,6 +95,7 @@ mod tests {
         for (case, changes, expected) in [
             ("punctual", [(9000, 9005), (9999, 10_004), (10_001, 10_006)], "<<>"),
             ("slightly fast leader", [(9300, 9000), (10_200, 9900), (10_400, 10_100)], "<<>"),
+            ("leaders that differ", [(9000, 9005), (10_500, 10_505), (10_890, 9995)], "<??"),
             ("late follower or slow leader", [(4000, 9000), (6000, 11_000), (10_001, 15_001)], "<?>"),
             ("after a restore", [(90_000, 9000), (90_001, 10_001), (90_002, 15_000)], "<??"),
             ("one fast leader", [(9000, 9005), (11_000, 11_005), (14_000, 9000)], "<??"),

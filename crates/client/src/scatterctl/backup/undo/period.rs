@@ -31,12 +31,15 @@ pub(super) async fn edges(
     timeline.check_names(start)?;
     let before = RestorePoint::open(timeline.choose(start, Side::Before)?).await?;
     check_cluster(remote, &before).await?;
-    let after = end_point(source, options.to).await?;
+    let after = end_point(source, options.to.when).await?;
     check_cluster(remote, &after).await?;
-    let (from, to) = (start.or(before.time), options.to.or(after.time));
-    if options.to == When::Latest {
+    let (from, to) = (start.or(before.time), options.to.when.or(after.time));
+    if options.to.when == When::Latest {
         let age = Moment::now().since(to).as_secs();
         print_stderr(&format!("warning: the last restore point, {to}, is {age} s old; any later bad writes remain"));
+    }
+    if before.time < from {
+        print_stderr(&format!("the last restore point before --from is {}", before.time));
     }
     let from = Edge::locate(from, advance(before, from).await?, selections).await?;
     let to = Edge::locate(to, after, selections).await?;

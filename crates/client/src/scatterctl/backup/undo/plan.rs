@@ -64,8 +64,12 @@ impl Plan {
 
 /// Returns the keys that were written or deleted after the period, without their values.
 async fn later_writes(source: &Store, end: &Edge, selections: &[Selection]) -> Result<Run, Failure> {
-    let mut sorter = Sorter::new(MAX_BUFFER_BYTES);
-    for chain in Chain::find_all(source).await?.iter().filter(|chain| chain.is_of(end.point.point.base.origin())) {
+    let (mut sorter, origin) = (Sorter::new(MAX_BUFFER_BYTES), end.point.point.base.origin());
+    let warn = |it: Failure| print_stderr(&format!("warning: keys deleted again after --to may return: {}", it.text));
+    for chain in Chain::find_all(source).await?.iter().filter(|chain| chain.cluster.is_none() || chain.is_of(origin)) {
+        if chain.last() > chain.intact_until.max(Some(end.time)) {
+            chain.check().unwrap_or_else(warn);
+        }
         let Some(last) = chain.intact_until.filter(|last| *last > end.time) else { continue };
         let mut is_sorter_intact = true;
         let visit = |row: Row| {
@@ -81,7 +85,7 @@ async fn later_writes(source: &Store, end: &Edge, selections: &[Selection]) -> R
             if !is_sorter_intact {
                 return Err(failure);
             }
-            print_stderr(&format!("warning: keys that were deleted again after --to may return: {}", failure.text));
+            warn(failure);
         }
     }
     sorter.finish().map_err(temporary_error)
