@@ -10,7 +10,7 @@ use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::store::{Batch, Read, Store, StoreError};
 use scatter_core::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use scatter_node::storage::log::{Log, LogError, LogSettings, SegmentLog, Space};
-use scatter_node::storage::rocks::{Memtables, RocksSettings, RocksStore};
+use scatter_node::storage::rocks::{Memtables, RocksSettings, RocksStore, reclaim};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -139,6 +139,39 @@ fn full_store_rejects_writes_serves_reads_and_recovers() {
     let store = RocksStore::open(&disk.join("data"), &settings).unwrap();
     for number in 0..=written {
         assert!(store.get(format!("key{number:08}").as_bytes()).unwrap().is_some(), "key {number} of {written}");
+    }
+}
+
+#[test]
+fn dropped_range_is_freed_after_a_compaction_ran_out_of_space() {
+    let Some(disk) = on_a_small_disk("dropped_range_is_freed_after_a_compaction_ran_out_of_space") else { return };
+    let store = RocksStore::open(&disk.join("data"), &RocksSettings::default()).unwrap();
+    // The files stay in level 0, and each has live keys on both sides of the dropped range.
+    for file in 0..3_u8 {
+        let mut batch = <RocksStore as Store>::Batch::default();
+        (0..=u8::MAX).for_each(|key| batch.put(&[b'm', key, file], &noise(key.into(), 20 << 10)));
+        batch.put(b"a", &[file]);
+        batch.put(&[b'z', file], &[file]);
+        store.write(batch).and_then(|()| store.flush()).unwrap();
+    }
+    store.compact_removed().unwrap();
+    let mut batch = <RocksStore as Store>::Batch::default();
+    batch.drop_range(b"m", b"n");
+    store.write(batch).unwrap();
+    let view = store.view();
+    let mut batch = <RocksStore as Store>::Batch::default();
+    batch.delete(b"a");
+    store.write(batch).unwrap();
+
+    reclaim::start(store.clone(), u64::MAX).unwrap();
+    let started = Instant::now();
+    while store.statistics().file_bytes > 1 << 20 {
+        assert!(started.elapsed() < RECOVERY_TIMEOUT, "the dropped range still occupies the disk");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!((view.get(b"a"), store.get(b"a")), (Ok(Some(vec![2].into())), Ok(None)));
+    for file in 0..3 {
+        assert_eq!((store.get(&[b'm', 0, file]), store.get(&[b'z', file])), (Ok(None), Ok(Some(vec![file].into()))));
     }
 }
 
