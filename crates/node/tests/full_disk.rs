@@ -142,19 +142,46 @@ fn full_store_rejects_writes_serves_reads_and_recovers() {
     }
 }
 
-#[test]
-fn dropped_range_is_freed_after_a_compaction_ran_out_of_space() {
-    let Some(disk) = on_a_small_disk("dropped_range_is_freed_after_a_compaction_ran_out_of_space") else { return };
-    let store = RocksStore::open(&disk.join("data"), &RocksSettings::default()).unwrap();
-    // The files stay in level 0, and each has live keys on both sides of the dropped range.
+/// Returns a store whose level 0 is larger than the free space.
+fn store_with_failed_compaction(disk: &Path) -> RocksStore {
+    let store = RocksStore::open(&disk.join("data"), &RocksSettings::default()).expect("the store opens");
+    // The files stay in level 0, and each has live keys on both sides of the range `m..n`.
     for file in 0..3_u8 {
         let mut batch = <RocksStore as Store>::Batch::default();
         (0..=u8::MAX).for_each(|key| batch.put(&[b'm', key, file], &noise(key.into(), 20 << 10)));
         batch.put(b"a", &[file]);
         batch.put(&[b'z', file], &[file]);
-        store.write(batch).and_then(|()| store.flush()).unwrap();
+        store.write(batch).and_then(|()| store.flush()).expect("the flush fits");
     }
-    store.compact_removed().unwrap();
+    store.compact_removed().expect("the flush fits");
+    store
+}
+
+#[test]
+fn writes_do_not_wait_for_a_refused_compaction() {
+    let Some(disk) = on_a_small_disk("writes_do_not_wait_for_a_refused_compaction") else { return };
+    let store = store_with_failed_compaction(&disk);
+    let (ended, end) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        // The last write is large enough for the throttle to count the files.
+        for bytes in [1; 40].into_iter().chain([1 << 20]) {
+            let mut batch = <RocksStore as Store>::Batch::default();
+            batch.put(b"a", &vec![0; bytes]);
+            // The throttle reports a failed compaction once.
+            if store.write(batch) == Err(StoreError::NoSpace) {
+                store.write(<RocksStore as Store>::Batch::default()).unwrap();
+            }
+            store.flush().unwrap();
+        }
+        ended.send(()).unwrap();
+    });
+    end.recv_timeout(RECOVERY_TIMEOUT).expect("writes are not blocked");
+}
+
+#[test]
+fn dropped_range_is_freed_after_a_compaction_ran_out_of_space() {
+    let Some(disk) = on_a_small_disk("dropped_range_is_freed_after_a_compaction_ran_out_of_space") else { return };
+    let store = store_with_failed_compaction(&disk);
     let mut batch = <RocksStore as Store>::Batch::default();
     batch.drop_range(b"m", b"n");
     store.write(batch).unwrap();
