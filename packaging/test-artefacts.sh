@@ -21,7 +21,7 @@ check_checksums() {
     (cd "$out" && sha256sum --check --strict --quiet SHA256SUMS)
     expect "files without a checksum" "$(find "$out" -mindepth 1 -printf '%P\n' \
         | grep -v -x -F -f <(awk '{print $2}' "$out/SHA256SUMS"))" SHA256SUMS
-    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 9
+    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 10
 }
 
 check_tarball() {
@@ -96,13 +96,14 @@ check_chart() {
         "$({ echo "$metadata"; "$helm" template "$chart"; } | tr -d '"' | sed -n 's/.* image: .*://p' | sort -u)" "$tag"
 }
 
-# Installs the wheel and its declared dependencies into an empty environment.
+# Installs the wheel and its declared dependencies into an empty environment. It was built from the sdist.
 check_wheel() {
     local name=scatter_client-${tag/%-debug/+debug}
     python3 -m venv "$work/python"
     "$work/python/bin/pip" --disable-pip-version-check -q install "$out/$name-py3-none-any.whl"
     "$work/python/bin/python" -I -c 'import scatter_client'
     cmp "$work"/python/lib/*/site-packages/"$name.dist-info/licenses/LICENSE" LICENSE
+    tar --extract --to-stdout --file "$out/$name.tar.gz" "$name/LICENSE" | cmp - LICENSE
 }
 
 # run_cluster ROOT: runs in private namespaces, as an ordinary user without environment variables.

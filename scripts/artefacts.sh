@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the artefacts of a release and their SHA256SUMS: a tarball of the programs, the Debian package, the images,
-# the Helm chart and the Python wheel. Needs root, for the images.
+# the Helm chart and the Python wheel and sdist. Needs root, for the images.
 #
 #   scripts/artefacts.sh            compiles an unmodified commit and replaces dist/release; same as `make dist`
 #   scripts/artefacts.sh --debug    takes the debug build of any tree, or SCATTER_PROGRAMS, and replaces dist/debug;
@@ -52,11 +52,11 @@ pack_chart() {
 }
 
 # In Python's versions, a plus sign introduces a label.
-pack_wheel() {
+pack_python() {
     cp -r python "$work/python"
-    cp LICENSE "$work/python"
     sed -i "/^version = /s/\"$/${mark/-/+}\"/" "$work/python/pyproject.toml"
-    "$python/pip" --disable-pip-version-check -q wheel --no-deps --wheel-dir "$work/out" "$work/python"
+    "$python/python" -m build --no-isolation --outdir "$work/out" "$work/python" >/dev/null
+    "$python/twine" check --strict "$work/out"/scatter_client-*
 }
 
 case $* in
@@ -67,7 +67,7 @@ esac
 [ "$(id -u)" = 0 ] || fail "building and checking the images needs root"
 scripts/tools.sh dpkg-shlibdeps buildah mmdebstrap hadolint ip cargo-deb >/dev/null
 helm=$(scripts/tools.sh helm)
-python=$(scripts/python.sh crates/admin/browser/requirements.txt)
+python=$(scripts/python.sh python/tests/requirements.txt)
 
 # The directory appears only when it is complete.
 out=dist/$profile
@@ -87,7 +87,7 @@ mv "$package" "$work/out"
 pack_programs
 pack_images
 pack_chart
-pack_wheel
+pack_python
 [ "$(dist/scatterctl --version)" = "$identity" ] || fail "the commit changed during the build"
 [ $profile = debug ] || require_clean_commit
 

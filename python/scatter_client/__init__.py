@@ -1,6 +1,9 @@
-"""A client for the Scatter key-value store. Start with `Client`."""
+"""A client for the Scatter key-value store. Start with `Client` or `AsyncClient`."""
 
-from ._client import Client
+from ._async.client import AsyncClient
+from ._async.session import AsyncSession
+from ._async.transaction import AsyncTransaction
+from ._async.watch import AsyncWatch
 from ._errors import (
     ConditionFailedError,
     ConflictError,
@@ -12,13 +15,20 @@ from ._errors import (
     UnavailableError,
     UnknownOutcomeError,
 )
+from ._events import Change, Event
+from ._lock import Lock
 from ._rows import Entry
-from ._session import Lock, Session
 from ._steps import If, Op, Result
-from ._transaction import Transaction
-from ._watch import Change, Event
+from ._sync.client import Client
+from ._sync.session import Session
+from ._sync.transaction import Transaction
+from ._sync.watch import Watch
 
 __all__ = [
+    "AsyncClient",
+    "AsyncSession",
+    "AsyncTransaction",
+    "AsyncWatch",
     "Change",
     "Client",
     "ConditionFailedError",
@@ -38,4 +48,5 @@ __all__ = [
     "Transaction",
     "UnavailableError",
     "UnknownOutcomeError",
+    "Watch",
 ]

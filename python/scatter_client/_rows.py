@@ -2,6 +2,7 @@
 
 import base64
 import math
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
@@ -25,6 +26,12 @@ def to_bytes(data: Data) -> bytes:
     raise TypeError(f"keys and values must be str or bytes, not {type(data).__name__}")
 
 
+def to_keys(keys: Iterable[Data]) -> list[bytes]:
+    if isinstance(keys, str | bytes):
+        raise TypeError("expected a list of keys, not one key")
+    return [to_bytes(key) for key in keys]
+
+
 def to_text(data: Data) -> str:
     return to_bytes(data).decode(errors="surrogateescape")
 
@@ -38,6 +45,11 @@ def to_entry(row: Json) -> Entry:
         return to_bytes(row[name]) if name in row else base64.b64decode(row.get(f"{name}_base64", ""))
 
     return Entry(to_text(field("key")), row["version"], field("value"))
+
+
+def to_ttl(row: Json | None) -> float | None:
+    """Returns the seconds that a row has left."""
+    return None if row is None or row.get("ttl_ms") is None else int(row["ttl_ms"]) / 1000
 
 
 def milliseconds(seconds: float | None) -> int | None:

@@ -1,12 +1,19 @@
-"""Conditions and operations, and the request that runs them atomically."""
+"""The conditions and operations of a commit, and its result."""
 
-import json
-from collections.abc import Iterable
-from dataclasses import dataclass
+import warnings
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Protocol
 
-from ._errors import UnavailableError, UnknownOutcomeError
 from ._rows import Data, Json, milliseconds, to_base64
-from ._transport import Transport
+
+
+class HasId(Protocol):
+    id: str
+
+
+# A session of either client, or its ID.
+Owner = HasId | str | None
 
 
 def _step(key: Data, **fields: object) -> Json:
@@ -18,6 +25,17 @@ class If:
     """A condition on one key."""
 
     _json: Json
+    _test: Callable[[], bool] | None = field(default=None, compare=False, repr=False)
+
+    def __bool__(self) -> bool:
+        if self._test is not None:
+            return self._test()
+        message = "only the server can test this condition; pass when=[a, b] instead of using `if`, `and` or `or`"
+        warnings.warn(message, RuntimeWarning, stacklevel=2)
+        return True
+
+    def __reduce__(self) -> tuple[type["If"], tuple[Json]]:
+        return If, (self._json,)
 
     @staticmethod
     def exists(key: Data) -> "If":
@@ -57,8 +75,12 @@ class Op:
     _json: Json
 
     @staticmethod
-    def put(key: Data, value: Data, *, ttl: float | None = None, session: str | None = None) -> "Op":
-        """Stores a value, optionally for `ttl` seconds or until the session with this ID ends."""
+    def put(key: Data, value: Data, *, ttl: float | None = None, session: Owner = None) -> "Op":
+        """Stores a value, optionally for `ttl` seconds or until the session ends, which may be given by its ID."""
+        if not isinstance(session, str | None):
+            if not hasattr(session, "id"):
+                raise TypeError(f"`session` must be an open session or its ID, not {type(session).__name__}")
+            session = session.id
         return Op(_step(key, op="put", value_base64=to_base64(value), ttl_ms=milliseconds(ttl), session=session))
 
     @staticmethod
@@ -85,16 +107,3 @@ class Result:
 
     def __bool__(self) -> bool:
         return self.failed is None
-
-
-def commit(transport: Transport, operations: Iterable[Op], when: Iterable[If]) -> Result:
-    request = {"if": [step._json for step in when], "then": [step._json for step in operations], "else": []}
-    if not any(request.values()):
-        return Result(None, 0, [])
-    response = transport.call("POST", "/v1/txn", json.dumps(request).encode(), is_write=bool(request["then"]))
-    try:
-        reply = response.json()
-        return Result(None if reply["succeeded"] else reply["failed"], reply.get("version", 0), reply["results"])
-    except (ValueError, KeyError, TypeError) as error:
-        kind = UnknownOutcomeError if request["then"] else UnavailableError
-        raise kind(f"the reply from {response.url} is incomplete or not from Scatter") from error

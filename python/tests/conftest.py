@@ -1,48 +1,83 @@
-"""Fixtures: one cluster with several groups, and clients with and without a faulty proxy."""
+"""Fixtures: one secured cluster with several groups, and both clients with and without a faulty proxy."""
 
-import os
 from collections.abc import Iterator
+from contextlib import ExitStack
+from typing import Any, cast
 
 import pytest
 
+from blocking import Blocking, Connect, background_loop
 from dev_cluster import free_offset, run_script, split
-from harness import TIMEOUT, Terminal
+from harness import TIMEOUT, Process
 from proxy import Proxy
-from scatter_client import Client
+from scatter_client import AsyncClient, Client, Op
+from secure_cluster import SecureCluster
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
-    with Terminal(tmp_path_factory.mktemp("cluster"), free_offset()) as terminal:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureCluster]:
+    with (
+        SecureCluster(tmp_path_factory.mktemp("cluster"), free_offset()) as cluster,
+        pytest.MonkeyPatch.context() as environment,
+    ):
         # Locks must work although their wait exceeds this maximum.
-        run_script(terminal, "run.sh", SCATTER_API__MAXIMUM_TIMEOUT_MS="29000").expect("Scatter is ready")
-        with Client(f"127.0.0.1:{terminal.gateway_port}", timeout=TIMEOUT) as client:
+        run_script(cluster, "run.sh", SECURE="1", SCATTER_API__MAXIMUM_TIMEOUT_MS="29000").expect("Scatter is ready")
+        for name, value in cluster.client_variables().items():
+            environment.setenv(name, value)
+        with Client(timeout=TIMEOUT) as client:
             client.snapshot("bank/")  # A new cluster enables its features after a delay.
-        split(terminal, "bank/50")
-        yield terminal
+        split(cluster, "bank/50")
+        yield cluster
 
 
 @pytest.fixture(autouse=True)
-def environment(cluster: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SCATTER_GATEWAY", f"http://127.0.0.1:{cluster.gateway_port}")
-    for name in ("SCATTER_TOKEN", "SCATTER_TOKEN_FILE", "SCATTER_AUTHORITY"):
-        monkeypatch.delenv(name, raising=False)
-
-
-@pytest.fixture
-def client() -> Iterator[Client]:
+def empty_store(cluster: SecureCluster) -> None:
     with Client(timeout=TIMEOUT) as client:
-        yield client
+        keys = [entry.key for entry in client.scan(keys_only=True)]
+        for start in range(0, len(keys), 100):
+            client.commit(map(Op.delete, keys[start : start + 100]))
+
+
+@pytest.fixture(params=["sync", "async"])
+def package(request: pytest.FixtureRequest) -> str:
+    return f"scatter_client._{request.param}"
 
 
 @pytest.fixture
-def proxy() -> Iterator[Proxy]:
-    with Proxy(os.environ["SCATTER_GATEWAY"]) as proxy:
+def connect(package: str) -> Iterator[Connect]:
+    """Creates clients of the kind under test, and closes them after the test."""
+    with background_loop() as loop, ExitStack() as clients:
+
+        def connect(*servers: Any, **options: Any) -> Client:
+            options.setdefault("timeout", TIMEOUT)
+            if package.endswith("._sync"):
+                return clients.enter_context(Client(*servers, **options))
+            return cast(Client, clients.enter_context(Blocking(AsyncClient(*servers, **options), loop)))
+
+        yield connect
+
+
+@pytest.fixture
+def client(connect: Connect) -> Client:
+    return connect()
+
+
+@pytest.fixture
+def proxy(cluster: SecureCluster) -> Iterator[Proxy]:
+    with Proxy(cluster) as proxy, proxy.gateway:
         yield proxy
+        proxy.resume.set()
         proxy.shutdown()
 
 
 @pytest.fixture
-def proxied(proxy: Proxy) -> Iterator[Client]:
-    with Client(proxy.url, timeout=TIMEOUT, attempt_timeout=30) as client:
-        yield client
+def proxied(proxy: Proxy, connect: Connect) -> Client:
+    return connect(proxy.url, attempt_timeout=30)
+
+
+@pytest.fixture
+def spare(cluster: SecureCluster) -> Iterator[Process]:
+    """A gateway on the first spare port, which the test may pause or kill."""
+    gateway = cluster.gateway(cluster.spare_ports[0])
+    yield gateway
+    gateway.kill()

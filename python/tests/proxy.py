@@ -1,50 +1,71 @@
-"""A proxy in front of a real gateway, which loses replies or answers with errors."""
+"""A proxy in front of a real gateway, which loses or delays messages, or answers with errors."""
 
+import ssl
 import time
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
+from threading import Event, Thread
 from typing import Literal
 
 import httpx
 
 from harness import TIMEOUT
+from secure_cluster import SecureCluster, url
 
-Action = Literal["pass", "lose"] | httpx.Response
+Action = Literal["pass", "lose", "delay request", "delay reply"] | httpx.Response
 
 
-def refusal(status: int, kind: str, retry_after: int | None = None) -> httpx.Response:
+def refusal(status: int, kind: str, retry_after: int | None = None, **fields: object) -> httpx.Response:
     """A "not applied" problem, which is retryable if it has `retry_after`."""
     problem = {"type": f"urn:scatter:problem:{kind}", "status": status, "detail": "", "outcome": "not_applied"}
     headers = {"Retry-After": str(retry_after)} if retry_after else {}
-    return httpx.Response(status, headers=headers, json={**problem, "retryable": retry_after is not None})
+    return httpx.Response(status, headers=headers, json={**problem, "retryable": retry_after is not None, **fields})
 
 
 class Proxy(ThreadingHTTPServer):
-    """Each request with an idempotency key takes the next action of `plan`, and its time is added to `writes`."""
+    """Each write of keys takes the next action of `plan`, and is noted in `writes` and `paths`.
 
-    def __init__(self, gateway: str) -> None:
+    A delay sets `is_delaying`, and lasts until `resume` is set. `has_resumed` is set once the gateway has replied.
+    """
+
+    def __init__(self, cluster: SecureCluster) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
-        self.gateway = httpx.Client(base_url=gateway, timeout=TIMEOUT, trust_env=False)
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(cluster.file("gateway.pem"), cluster.file("gateway.key"))
+        self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
+        self.url, self.gateway = url(self.server_port), cluster.http()
         self.plan: Iterator[Action] = iter(())
         self.writes: list[float] = []
+        self.paths: list[str] = []
+        self.is_delaying, self.resume, self.has_resumed = Event(), Event(), Event()
         Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
 
 class Handler(BaseHTTPRequestHandler):
     server: Proxy
+    disable_nagle_algorithm = True
+
+    def delay(self) -> None:
+        self.server.is_delaying.set()
+        self.server.resume.wait(TIMEOUT)
 
     def forward(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         action: Action = "pass"
-        if "Idempotency-Key" in self.headers:
+        if "Idempotency-Key" in self.headers or self.requestline.startswith("DELETE /v1/kv"):
+            self.server.paths.append(self.path)
             self.server.writes.append(time.monotonic())
             action = next(self.server.plan, action)
+        if action == "delay request":
+            self.delay()
         if isinstance(action, httpx.Response):
             reply = action
         else:
             reply = self.server.gateway.request(self.command, self.path, content=body, headers=self.headers.items())
+        if action == "delay reply":
+            self.delay()
+        if action in ("delay request", "delay reply"):
+            self.server.has_resumed.set()
         if action != "lose":
             self.send_response_only(reply.status_code)
             for name in {"content-type", "etag", "retry-after"} & reply.headers.keys():

@@ -1,24 +1,28 @@
 """The calls of the client on a healthy cluster."""
 
 import os
-import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from dev_cluster import send
-from harness import TIMEOUT, Terminal, until
+from blocking import Connect
+from harness import TIMEOUT, until
 from scatter_client import (
     Client,
     ConditionFailedError,
     ConflictError,
     If,
     LockLostError,
+    Op,
     RefusedError,
     SessionLostError,
     Transaction,
 )
+from scatter_client._clock import now
+from secure_cluster import SecureCluster, sockets
 
 
 @pytest.mark.parametrize("key", ["odd/../a b+c&d=%2F#?", "odd/Zürich\u2028\x85", b"odd/\xff\x00"])
@@ -49,9 +53,9 @@ def test_scans_follow_cursors(client: Client) -> None:
 
 
 @pytest.mark.parametrize("bad", [{"timeout": 301}, {"servers": []}, {"servers": "ftp://"}, {"authority": __file__}])
-def test_bad_settings_are_rejected(bad: dict[str, Any]) -> None:
+def test_bad_settings_are_rejected(connect: Connect, bad: dict[str, Any]) -> None:
     with pytest.raises(ValueError):
-        Client(**bad)
+        connect(**bad)
 
 
 def test_only_an_exception_from_current_reads_escapes(client: Client) -> None:
@@ -67,12 +71,13 @@ def test_only_an_exception_from_current_reads_escapes(client: Client) -> None:
     assert client.get("discarded") is None
 
 
-def test_endless_conflicts_time_out(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endless_conflicts_time_out(client: Client, package: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def conflict(txn: Transaction) -> None:
         txn.get("busy")
-        client.add("busy")
+        clock[0] = client.add("busy") * TIMEOUT / 2
 
-    monkeypatch.setattr("scatter_client._transaction.now", iter([0, 1, 2, TIMEOUT]).__next__)
+    clock = [0.0]
+    monkeypatch.setattr(f"{package}.transaction.now", lambda: clock[0])
     with pytest.raises(ConflictError, match="2 runs"):
         client.transact(conflict)
 
@@ -96,17 +101,18 @@ def test_locks_exclude_and_fence(client: Client) -> None:
     assert client.get("locks/a") and client.get("locked")
 
 
-def test_an_ended_session_is_reported(client: Client, cluster: Terminal) -> None:
-    with pytest.raises(SessionLostError), client.session(10) as session:
-        until(lambda: send(cluster.gateway_port, "DELETE", f"/v1/sessions/{session.id}")[0] == 404, "the end")
-        assert session.lost.wait(TIMEOUT)
+def test_an_ended_session_is_reported(client: Client, cluster: SecureCluster) -> None:
+    with pytest.raises(SessionLostError), client.session(10) as session, cluster.http() as http:
+        http.headers.update(client._transport.credentials())
+        until(lambda: http.delete(f"/v1/sessions/{session.id}").status_code == 404, "the end")
+        until(session.lost.is_set, "the loss")
         with pytest.raises(RefusedError, match="session-not-found"):
             client.put("bound", "", session=session.id)
 
 
-def test_a_paused_process_distrusts_its_session(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_paused_process_distrusts_its_session(client: Client, package: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(SessionLostError), client.session(1000):
-        monkeypatch.setattr("scatter_client._session.now", lambda: time.clock_gettime(time.CLOCK_BOOTTIME) + 900)
+        monkeypatch.setattr(f"{package}.session.now", lambda: now() + 900)
 
 
 def test_a_password_in_a_url_is_rejected_but_not_shown() -> None:
@@ -122,10 +128,95 @@ def test_a_transaction_cannot_outlive_its_function(client: Client) -> None:
             late("late")
 
 
-def test_a_child_process_uses_its_own_connections(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    def connection() -> object:
-        return client._transport.call("GET", "/version").extensions["network_stream"]
+def test_a_child_process_uses_its_own_connections(
+    client: Client, package: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.get("a")
+    inherited, child = sockets(), os.getpid() + 1
+    monkeypatch.setattr(f"{package}.connection.os", SimpleNamespace(getpid=lambda: child))
+    client.get("a")
+    assert sockets() - inherited
 
-    inherited, child = connection(), os.getpid() + 1
-    monkeypatch.setattr("os.getpid", lambda: child)
-    assert connection() is not inherited
+
+def test_a_closed_client_refuses_calls(client: Client) -> None:
+    client.close()
+    for call in (client.get, client.add, client.watch):
+        with pytest.raises(RuntimeError, match="closed"):
+            call("a")
+
+
+def test_large_values_arrive_or_are_refused(client: Client) -> None:
+    value = os.urandom(1_000_000)
+    version = client.put("large", value)
+    assert client.get("large") == ("large", version, value)
+    with pytest.raises(RefusedError, match="too-large"):
+        client.put("large", value * 8)
+
+
+def test_get_many_keeps_the_order(client: Client) -> None:
+    version = client.commit([Op.put("bank/99", b"\xff"), Op.put("bank/00", "")]).version
+    high, low = ("bank/99", version, b"\xff"), ("bank/00", version, b"")
+    assert client.get_many(["bank/99", "absent", b"bank/00", "bank/99"]) == [high, None, low, high]
+    assert client.get_many([]) == []
+    with pytest.raises(TypeError, match="list of keys"):
+        client.get_many("bank/00")
+    with pytest.raises(RefusedError, match="1,?000"):
+        client.get_many(map(str, range(1001)))
+
+
+def test_get_many_in_a_transaction_sees_its_writes_and_checks_its_reads(client: Client) -> None:
+    def read(txn: Transaction) -> list[bytes | None]:
+        txn.put("own", "1")
+        values = txn.get_many(["own", "late", "absent"])
+        client.commit([Op.put("late", "2")], when=[If.absent("late")])
+        return values
+
+    assert client.transact(read) == [b"1", b"2", None]
+
+
+@pytest.mark.parametrize("swallowed", [(), (Exception,)])
+def test_a_transaction_sees_one_moment(client: Client, swallowed: tuple[type[Exception], ...]) -> None:
+    def read(txn: Transaction) -> None:
+        first = txn.get("bank/00")
+        client.commit([Op.put("bank/00", "new"), Op.put("bank/99", "new")], when=[If.absent("bank/00")])
+        with suppress(*swallowed):
+            seen.append((first, txn.get("bank/99")))
+
+    seen: list[object] = []
+    client.transact(read)
+    assert seen == [(b"new", b"new")]
+
+
+def test_a_transaction_keeps_a_ttl(client: Client, package: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def append(txn: Transaction, duration: float = 0) -> float | None:
+        for key, value in zip(keys, txn.get_many(keys), strict=True):
+            txn.put(key, (value or b"") + b"x", ttl=5000, keep_ttl=True)
+        monkeypatch.setattr(f"{package}.transaction.now", lambda: now() + duration)
+        return txn.ttl("brief")
+
+    keys = ["brief", "lasting", "new"]
+    client.commit([Op.put("brief", "", ttl=1000), Op.put("lasting", "")])
+    assert client.transact(append) == pytest.approx(1000, abs=TIMEOUT)
+    assert [client.ttl(key) for key in [*keys, "absent"]] == pytest.approx([1000, None, 5000, None], abs=TIMEOUT)
+    assert client.transact(lambda txn: append(txn, 2000)) == 0
+    assert [entry and entry.value for entry in client.get_many(keys)] == [None, b"xx", b"xx"]
+    with pytest.raises(ValueError, match="earlier read"):
+        client.transact(lambda txn: txn.put("new", "", keep_ttl=True))
+
+
+def test_a_prefix_delete_spares_other_keys(client: Client) -> None:
+    client.commit(Op.put(key, "") for key in ("bank/00", "bank/99", "bank/+", "bank/ ", "banker"))
+    for prefix in ("", "bank"):
+        with pytest.raises(RefusedError, match="malformed"):
+            client.delete_prefix(prefix)
+    assert [client.delete_prefix(prefix) for prefix in ("bank/+", "bank/", "bank/")] == [1, 3, 0]
+    assert client.get("banker")
+
+
+def test_a_put_takes_a_session_or_its_id(client: Client) -> None:
+    with client.session(TIMEOUT) as session:
+        client.put("bound/a", "", session=session)
+        client.put("bound/b", "", session=session.id)
+        client.transact(lambda txn: txn.put("bound/c", "", session=session))
+        assert len(client.snapshot("bound/")) == 3
+    until(lambda: not client.snapshot("bound/"), "the deletes")

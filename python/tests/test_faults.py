@@ -7,8 +7,9 @@ from itertools import cycle, islice
 import httpx
 import pytest
 
-from dev_cluster import kill_node, restart_node
-from harness import TIMEOUT, Terminal
+from blocking import Connect
+from dev_cluster import kill_node
+from harness import TIMEOUT, Process
 from proxy import Action, Proxy, refusal
 from scatter_client import (
     Client,
@@ -19,6 +20,7 @@ from scatter_client import (
     UnavailableError,
     UnknownOutcomeError,
 )
+from secure_cluster import SecureCluster, url
 
 OUTAGE, EXPIRED = refusal(503, "unavailable", 3600), refusal(401, "unauthenticated")
 
@@ -66,10 +68,15 @@ def test_doubt_outlasts_not_applied(proxied: Client, proxy: Proxy, plan: list[Ac
     assert len(proxy.writes) == 2
 
 
-def test_no_retry_follows_a_long_pause(proxied: Client, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
-    sleeps: list[float] = []
-    monkeypatch.setattr("time.sleep", sleeps.append)
-    monkeypatch.setattr("scatter_client._transport.now", lambda: 600 * len(sleeps))
+def test_no_retry_follows_a_long_pause(
+    proxied: Client, package: str, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def clock() -> float:
+        # The first reading after the attempt schedules the retry, and the pause follows it.
+        return next(readings, 600) if proxy.writes else 0
+
+    readings = iter([0])
+    monkeypatch.setattr(f"{package}.transport.now", clock)
     proxy.plan = iter(["lose"])
     with pytest.raises(UnknownOutcomeError):
         proxied.add("paused")
@@ -93,20 +100,20 @@ def test_a_lock_in_doubt_is_not_kept_alive(proxied: Client, proxy: Proxy) -> Non
         pass
 
 
-def test_closed_and_silent_servers(cluster: Terminal) -> None:
+def test_closed_and_silent_servers(cluster: SecureCluster, connect: Connect) -> None:
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{server.getsockname()[1]}"
-        with Client(address, timeout=0.2) as client, pytest.raises(UnavailableError):
+        address = f"http://127.0.0.1:{server.getsockname()[1]}"
+        with connect(address, timeout=0.2) as client, pytest.raises(UnavailableError):
             client.add("silent")
         server.listen()
-        with Client(f"{address},127.0.0.1:{cluster.gateway_port}", timeout=TIMEOUT, attempt_timeout=2) as client:
+        with connect(f"{address},127.0.0.1:{cluster.gateway_port}", timeout=TIMEOUT, attempt_timeout=2) as client:
             assert client.add("silent") == 1
 
 
-def test_writes_watches_and_locks_survive_the_death_of_each_node(cluster: Terminal) -> None:
+def test_writes_watches_and_locks_survive_the_death_of_each_node(cluster: SecureCluster, connect: Connect) -> None:
     with (
-        Client([f"127.0.0.1:{7100 + node + cluster.offset}" for node in (1, 2, 3)], timeout=TIMEOUT) as client,
+        connect([f"127.0.0.1:{7100 + node + cluster.offset}" for node in (1, 2, 3)], timeout=TIMEOUT) as client,
         client.session(TIMEOUT) as session,
         session.lock("locks/survivor"),
         ThreadPoolExecutor(4) as pool,
@@ -120,26 +127,63 @@ def test_writes_watches_and_locks_survive_the_death_of_each_node(cluster: Termin
             numbers += adds
             assert sorted(numbers) == list(range(1, 60 * node + 1))
             assert {"n": b"%d" % len(numbers)} in states
-            restart_node(cluster, node)
+            cluster.restart_node(node)
 
 
-def test_a_watch_resumes_at_another_server_with_every_missed_change(cluster: Terminal, client: Client) -> None:
+def test_a_watch_resumes_at_another_server_with_every_missed_change(
+    cluster: SecureCluster, spare: Process, connect: Connect, client: Client
+) -> None:
     ports = [cluster.spare_ports[0], cluster.gateway_port]
-    gateway = cluster.gateway(ports[0])
-    with Client([f"127.0.0.1:{port}" for port in ports]) as watcher:
+    with connect([f"127.0.0.1:{port}" for port in ports]) as watcher:
         events = watcher.watch("missed/")
         assert "live" in (event.kind for event in events)
-        gateway.kill()
+        spare.kill()
         versions = [client.put("missed/a", "") for _ in range(3)]
         changes = (change for event in events for change in event.changes)
         assert all(next(changes).version == version for version in versions)
 
 
-def test_a_watch_leaves_a_server_that_makes_no_progress() -> None:
-    def serve(request: httpx.Request) -> httpx.Response:
-        event = f"event: progress\nid: {request.headers.get('Last-Event-ID', '')}{request.url.port}\ndata: {{}}\n\n"
-        return httpx.Response(200, text="".join(":\n\n" * comments + event for comments in (9, 9, 10)))
+def test_a_watch_leaves_a_server_that_makes_no_progress(connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
+        address = f"http://127.0.0.1:{server.getsockname()[1]}"
+        with connect([f"{address}/first", f"{address}/second"]).watch("a/") as events:
+            ids = pool.submit(lambda: [event.id for event in events])
+            server.settimeout(TIMEOUT)
+            with server.accept()[0] as first:
+                comment, event = b":\n\n", b"event: progress\nid: 7\ndata: {}\n\n"
+                first.sendall(b"HTTP/1.1 200 OK\r\n\r\n" + (comment * 9 + event) * 2 + comment * 10)
+                with server.accept()[0] as second:
+                    request = second.recv(65536)
+        assert request.startswith(b"GET /second/v1/watch") and b"Last-Event-ID: 7" in request
+        assert ids.result() == ["7", "7"] and "no progress" in caplog.text
 
-    with Client("127.0.0.1:1,127.0.0.1:2") as client:
-        client._transport._http = httpx.Client(transport=httpx.MockTransport(serve))
-        assert [event.id for event in islice(client.watch("a/"), 3)] == ["1", "1", "12"]
+
+def test_overload_moves_only_a_request_that_is_refused_twice(
+    cluster: SecureCluster, connect: Connect, proxy: Proxy
+) -> None:
+    client, busy = connect([proxy.url, url(cluster.gateway_port)], attempt_timeout=30), refusal(503, "overloaded", 0)
+    reply = httpx.Response(200, json={"succeeded": True, "results": [{"number": -1}]})
+    proxy.plan = iter([busy, reply, busy, busy, reply])
+    assert [client.add("busy") for _ in range(3)] == [-1, 1, -1]
+
+
+def test_a_prefix_delete_continues_and_reports_a_partial_result(proxied: Client, proxy: Proxy) -> None:
+    partial = refusal(504, "deadline-exceeded", 0, deleted=1000, cursor="next", outcome=None)
+    proxy.plan = iter([partial, httpx.Response(200, json={"deleted": 5}), partial, EXPIRED, EXPIRED])
+    assert proxied.delete_prefix("a/") == 1005
+    assert proxy.paths[1] == proxy.paths[0] + "&cursor=next"
+    with pytest.raises(UnknownOutcomeError, match="after 1000 keys"):
+        proxied.delete_prefix("a/")
+    with pytest.raises(RefusedError):
+        proxied.delete_prefix("a/")
+
+
+def test_a_connection_that_the_server_closed_causes_no_doubt(
+    cluster: SecureCluster, spare: Process, connect: Connect
+) -> None:
+    client = connect(url(cluster.spare_ports[0]))
+    client.get("a")
+    spare.kill()
+    client._transport.timeout = 0.2
+    with pytest.raises(UnavailableError):
+        client.add("a")

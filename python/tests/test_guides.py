@@ -1,19 +1,18 @@
 """Runs the code blocks of docs/how-to/python.md and modelling.md."""
 
-import os
 import re
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import pytest
 
-from harness import TOP, Process, Terminal, until
+from harness import TIMEOUT, TOP, until
 from proxy import Proxy, refusal
 from scatter_client import Client, If, UnknownOutcomeError
+from secure_cluster import SecureCluster
 
 
 def blocks(page: str, language: str = "python") -> str:
@@ -27,21 +26,20 @@ def load(code: str) -> Any:
 
 
 @pytest.fixture
-def school() -> Any:
-    return load(blocks("modelling.md"))
+def school(client: Client) -> Any:
+    school = load(blocks("modelling.md"))
+    school.client = client
+    return school
 
 
-def test_the_client_guide_runs(client: Client) -> None:
-    load(blocks("python.md"))
-    assert client.get("reports/today")
+@pytest.mark.parametrize(("page", "key"), [("python.md", "reports/today"), ("../../python/README.md", "greetings/de")])
+def test_the_client_guide_runs(page: str, key: str) -> None:
+    load(blocks(page))
+    assert Client(timeout=TIMEOUT).get(key)
 
 
-def test_the_bank_keeps_its_sum_and_detects_damage(cluster: Terminal, client: Client) -> None:
-    def shell(script: str) -> Process:
-        path, gateway = f"{Path(sys.executable).parent}:{os.environ['PATH']}", os.environ["SCATTER_GATEWAY"]
-        variables = {"PATH": path, "PYTHONPATH": "python", "PYTHONDONTWRITEBYTECODE": "1", "SCATTER_GATEWAY": gateway}
-        return cluster.start("env", "--default-signal", "-C", TOP, "sh", "-ec", f"exec 2>&1; {script}", **variables)
-
+def test_the_bank_keeps_its_sum_and_detects_damage(cluster: SecureCluster) -> None:
+    shell, client = cluster.application, Client(timeout=TIMEOUT)
     bank, correct = "exec python3 python/examples/bank.py", "correct: 100 accounts hold 100000"
     shell(blocks("python.md", "sh")).expect(correct)
     before, transfers = client.snapshot("bank/"), shell(f"{bank} run")

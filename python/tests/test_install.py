@@ -1,4 +1,4 @@
-"""Installs the package with pip, without a network."""
+"""Builds the package, and installs it with pip, without a network."""
 
 import shutil
 import subprocess
@@ -11,7 +11,11 @@ import pytest
 from harness import TOP
 
 
-@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_the_generated_client_is_current() -> None:
+    subprocess.run([sys.executable, TOP / "python/generate.py", "--check"], check=True)
+
+
+@pytest.mark.parametrize("source", ["wheel", "sdist", "git"])
 def test_pip_installs_a_working_package(source: str, tmp_path: Path) -> None:
     def run(*command: str) -> None:
         subprocess.run(command, cwd=tmp_path, check=True)
@@ -21,14 +25,19 @@ def test_pip_installs_a_working_package(source: str, tmp_path: Path) -> None:
 
     version = tomllib.loads((TOP / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     shutil.copytree(TOP / "python", tmp_path / "python")
-    if source == "wheel":
-        pip("wheel", "./python")
-        pip("install", "--target=site", f"scatter_client-{version}-py3-none-any.whl")
+    if source != "git":
+        file = f"python/dist/scatter_client-{version}" + ("-py3-none-any.whl" if source == "wheel" else ".tar.gz")
+        run(sys.executable, "-m", "build", "--no-isolation", f"--{source}", "python")
+        run(sys.executable, "-m", "twine", "check", "--strict", file)
+        pip("install", "--target=site", file)
     else:
         run("git", "init", "-q")
         run("git", "add", "python")
         run("git", "-c", "user.name=Test", "-c", "user.email=test@example.com", "commit", "--no-gpg-sign", "-qm", "Add")
         pip("install", "--target=site", f"git+{tmp_path.as_uri()}#subdirectory=python")
     assert (tmp_path / "site/scatter_client/py.typed").exists()
-    assert "Requires-Dist: httpx" in (tmp_path / f"site/scatter_client-{version}.dist-info/METADATA").read_text()
+    info = tmp_path / f"site/scatter_client-{version}.dist-info"
+    assert "Requires-Dist: h11" in (info / "METADATA").read_text()
+    assert (TOP / "python/README.md").read_text() in (info / "METADATA").read_text()
+    assert (info / "licenses/LICENSE").read_text() == (TOP / "LICENSE").read_text()
     run("env", "PYTHONPATH=site", sys.executable, "-c", "from scatter_client import *; Client().add('installed')")

@@ -1,34 +1,50 @@
-"""TLS and tokens on a secured node."""
+"""TLS, tokens, and what the client reveals."""
 
+import logging
 from pathlib import Path
 
 import pytest
 
-from dev_cluster import free_offset
-from harness import TIMEOUT, Terminal
+from blocking import Connect
 from scatter_client import Client, RefusedError, UnavailableError
+from secure_cluster import SecureCluster
 
 
-def test_tls_and_tokens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with Terminal(tmp_path, free_offset()) as terminal:
-        cluster = terminal.start("scatterctl", "dev", "--secure", "--nodes", "1", "--ports", str(terminal.offset))
-        terminal.callback(cluster.wait)
-        terminal.callback(cluster.child.terminate)
-        cluster.expect("Scatter is ready")
-        url, files = f"https://127.0.0.1:{terminal.gateway_port}", tmp_path / "data/security"
-        token = (files / "app.token").read_text()
-        with Client(url, token=token) as client, pytest.raises(UnavailableError, match="not trusted"):
-            client.put("app/a", "")
-        with Client(url, token=token, authority=files / "authority.pem", timeout=TIMEOUT) as client:
-            client.put("app/a", "secret")
+def test_an_authority_is_needed_and_implies_https(
+    cluster: SecureCluster, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("SCATTER_AUTHORITY")
+    monkeypatch.delenv("SCATTER_TOKEN_FILE")
+    token = Path(cluster.file("app.token")).read_text()
+    with pytest.raises(UnavailableError, match="not trusted"):
+        connect(token=token).put("app/a", "")
+    with pytest.raises(UnavailableError, match="not trusted"):
+        next(connect(token=token).watch("app/"))
+    client = connect(f"localhost:{cluster.gateway_port}", token=token, authority=cluster.file("authority.pem"))
+    assert client.add("app/a") == 1
 
-        monkeypatch.setenv("SCATTER_AUTHORITY", str(files / "authority.pem"))
-        monkeypatch.setenv("SCATTER_TOKEN_FILE", str(tmp_path / "token"))
-        (tmp_path / "token").write_text("wrong")
-        with Client(url, timeout=TIMEOUT) as client:
-            with pytest.raises(RefusedError, match="unauthenticated"):
-                client.delete("app/a")
-            with pytest.raises(RefusedError, match="unauthenticated"):
-                next(client.watch("app/"))
-            (tmp_path / "token").write_text(token)
-            assert next(client.mirror("app/")) == {"a": b"secret"}
+
+def test_a_certificate_must_name_its_host(cluster: SecureCluster, connect: Connect) -> None:
+    # This is another spelling of 127.0.0.1.
+    with pytest.raises(UnavailableError, match="not trusted.*mismatch"):
+        connect(f"https://127.1:{cluster.gateway_port}").get("app/a")
+
+
+def test_the_token_file_is_read_again(
+    cluster: SecureCluster, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.put("app/a", "secret")
+    monkeypatch.setenv("SCATTER_TOKEN_FILE", str(tmp_path / "token"))
+    (tmp_path / "token").write_text("wrong")
+    with pytest.raises(RefusedError, match="unauthenticated"):
+        client.delete("app/a")
+    with pytest.raises(RefusedError, match="unauthenticated"):
+        next(client.watch("app/"))
+    (tmp_path / "token").write_text(Path(cluster.file("app.token")).read_text())
+    assert next(client.mirror("app/")) == {"a": b"secret"}
+
+
+def test_keys_are_not_logged(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.DEBUG)
+    client.get("private")
+    assert "private" not in caplog.text

@@ -1,37 +1,40 @@
+# Generated from _async/client.py by python/generate.py. Do not edit.
+# fmt: off
+# ruff: noqa: I001
 """The client's configuration and its public calls."""
 
-import os
 import ssl
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Self, TypeVar
 
-from ._errors import ConditionFailedError, RefusedError
-from ._rows import Data, Entry, query, to_entry, to_text
-from ._session import Session, open_session
-from ._steps import If, Op, Result, commit
-from ._transaction import Transaction, transact
-from ._transport import Transport
-from ._watch import Event, mirror, watch
+from .._errors import ConditionFailedError, RefusedError
+from .._events import Event
+from .._mirror import Mirror
+from .._rows import Data, Entry, query, to_bytes, to_entry, to_keys, to_text, to_ttl
+from .._servers import default_token, parse_servers
+from .._steps import If, Op, Owner, Result
+from .batches import commit, delete_prefix, read
+from .session import Session, open_session
+from .transaction import Transaction, transact
+from .transport import Transport
+from .watch import Watch
 
 T = TypeVar("T")
 
 
-def _default_token() -> str:
-    file = os.environ.get("SCATTER_TOKEN_FILE")
-    return Path(file).read_text() if file else os.environ.get("SCATTER_TOKEN", "")
-
-
 class Client:
-    """A connection pool for one cluster, which threads may share. All durations are in seconds.
+    """A connection pool for one cluster, which concurrent callers may share. All durations are in seconds.
 
     A write is applied at most once. If it fails, it raises `NotAppliedError` or `UnknownOutcomeError`.
+    A write that is cancelled or interrupted has an unknown outcome.
 
     Args:
         servers: URLs of gateways or nodes, as a list or separated by commas. The default is $SCATTER_GATEWAY.
         token: A token, or a function that returns one. The default is from $SCATTER_TOKEN_FILE or $SCATTER_TOKEN.
         authority: A PEM file of root CAs, or an SSL context. The default is $SCATTER_AUTHORITY, or the system's CAs.
+            With an authority, an address without a scheme means HTTPS.
         timeout: The time for one request with its retries, at most 300.
         attempt_timeout: The time after which a silent server is replaced by the next.
     """
@@ -40,23 +43,13 @@ class Client:
         self,
         servers: str | Sequence[str] | None = None,
         *,
-        token: str | Callable[[], str] = _default_token,
+        token: str | Callable[[], str] = default_token,
         authority: str | Path | ssl.SSLContext | None = None,
         timeout: float = 30,
         attempt_timeout: float = 5,
     ) -> None:
-        if servers is None:
-            servers = os.environ.get("SCATTER_GATEWAY") or "http://127.0.0.1:8080"
-        if isinstance(servers, str):
-            servers = servers.split(",")
-        if not isinstance(authority, ssl.SSLContext):
-            file = authority or os.environ.get("SCATTER_AUTHORITY")
-            try:
-                authority = ssl.create_default_context(cafile=file)
-            except OSError as error:
-                raise ValueError(f"cannot load root CAs from {file}: {error}") from error
         source = token if callable(token) else lambda: token
-        self._transport = Transport(servers, source, authority, timeout, attempt_timeout)
+        self._transport = Transport(parse_servers(servers, authority), source, timeout, attempt_timeout)
 
     def __enter__(self) -> Self:
         return self
@@ -65,8 +58,8 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Closes the connections."""
-        self._transport.http.close()
+        """Closes the connections, ends the watches, and stops the keep-alives."""
+        self._transport.close()
 
     def get(self, key: Data) -> Entry | None:
         """Reads a key linearizably. Returns None if it is absent."""
@@ -76,22 +69,41 @@ class Client:
             if error.kind == "key-not-found":
                 return None
             raise
-        # A proxy that compresses the value marks the ETag as weak.
-        return Entry(to_text(key), int(reply.headers["ETag"].removeprefix("W/").strip('"')), reply.content)
+        return Entry(to_text(key), reply.version(), reply.body)
+
+    def get_many(self, keys: Iterable[Data]) -> list[Entry | None]:
+        """Reads up to 1,000 keys and 4 MiB at one moment. Returns an entry or None for each key, in order."""
+        return [to_entry(row) if row else None for row in read(self._transport, to_keys(keys))]
+
+    def ttl(self, key: Data) -> float | None:
+        """Returns the approximate time until a key expires, or None if it is absent or has no TTL."""
+        (row,) = read(self._transport, [to_bytes(key)])
+        return to_ttl(row)
 
     def put(
-        self, key: Data, value: Data, *, when: Iterable[If] = (), ttl: float | None = None, session: str | None = None
+        self, key: Data, value: Data, *, when: Iterable[If] = (), ttl: float | None = None, session: Owner = None
     ) -> int:
         """Runs `Op.put` and returns the new version, or raises `ConditionFailedError`."""
-        return self._write(Op.put(key, value, ttl=ttl, session=session), when).version
+        result = self._write(Op.put(key, value, ttl=ttl, session=session), when)
+        return result.version
 
     def delete(self, key: Data, *, when: Iterable[If] = ()) -> bool:
         """Deletes a key and returns whether it existed, or raises `ConditionFailedError`."""
-        return bool(self._write(Op.delete(key), when).results[0]["deleted"])
+        result = self._write(Op.delete(key), when)
+        return bool(result.results[0]["deleted"])
+
+    def delete_prefix(self, prefix: Data) -> int:
+        """Deletes the keys of a prefix that contains a slash, page by page. Returns how many are known to be deleted.
+
+        The call is not atomic, and a retry can delete keys that were written meanwhile. The timeout restarts after
+        each reply that reports progress. If the call stops halfway, it raises `UnknownOutcomeError`.
+        """
+        return delete_prefix(self._transport, to_bytes(prefix))
 
     def add(self, key: Data, amount: int = 1, *, when: Iterable[If] = (), ttl: float | None = None) -> int:
         """Runs `Op.add` and returns the new number, or raises `ConditionFailedError`."""
-        return int(self._write(Op.add(key, amount, ttl=ttl), when).results[0]["number"])
+        result = self._write(Op.add(key, amount, ttl=ttl), when)
+        return int(result.results[0]["number"])
 
     def _write(self, operation: Op, when: Iterable[If]) -> Result:
         if result := self.commit([operation], when=when):
@@ -108,7 +120,7 @@ class Client:
         If a key that it read has changed, the function runs again, so it should have no side effects. At most one run
         commits. Raises `ConflictError` after the timeout, and `ConditionFailedError` if a condition is false.
         """
-        return transact(self._transport, self.get, function, list(when))
+        return transact(self._transport, function, list(when))
 
     def scan(
         self,
@@ -126,8 +138,10 @@ class Client:
             "",
         )
         while True:
-            page = self._transport.call("GET", f"/v1/kv?{keys}{cursor}").json()
-            yield from map(to_entry, page["keys"])
+            reply = self._transport.call("GET", f"/v1/kv?{keys}{cursor}")
+            page = reply.json()
+            for row in page["keys"]:
+                yield to_entry(row)
             if not page.get("cursor"):
                 return
             cursor = "&" + query(cursor=page["cursor"])
@@ -137,21 +151,21 @@ class Client:
     ) -> list[Entry]:
         """Returns the keys of a prefix or of [start, end) at one moment, up to 32 MiB."""
         path = "/v1/kv?" + query(prefix=prefix, start=start, end=end, snapshot=True)
-        return [to_entry(row) for row in self._transport.call("GET", path).json()["keys"]]
+        reply = self._transport.call("GET", path)
+        return [to_entry(row) for row in reply.json()["keys"]]
 
     def watch(
         self, prefix: Data | None = None, *, key: Data | None = None, segment: str | None = None, after: str = ""
-    ) -> Generator[Event, None, None]:
+    ) -> Watch[Event]:
         """Yields the current state and then all changes, or else the events after the ID `after`.
 
         The watch resumes through outages of any length, and raises only permanent errors.
         """
-        path = "/v1/watch?" + query(prefix=prefix, key=key, segment=segment, **{"from": "state"})
-        return watch(self._transport, path, after)
+        return Watch(self._transport, query(prefix=prefix, key=key, segment=segment), after, lambda event: event)
 
-    def mirror(self, prefix: str) -> Generator[dict[str, bytes], None, None]:
+    def mirror(self, prefix: str) -> Watch[dict[str, bytes]]:
         """Yields all keys, without the prefix, and their values: at first and after each change."""
-        return mirror(self.watch(prefix), prefix)
+        return Watch(self._transport, query(prefix=prefix), "", Mirror(to_text(prefix)).apply)
 
     def session(self, ttl: float = 15) -> AbstractContextManager[Session]:
         """Keeps a session alive during a block. Leaving it ends the session, or raises `SessionLostError`."""

@@ -1,0 +1,169 @@
+"""The client's configuration and its public calls."""
+
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Self, TypeVar
+
+from .._errors import ConditionFailedError, RefusedError
+from .._events import Event
+from .._mirror import Mirror
+from .._rows import Data, Entry, query, to_bytes, to_entry, to_keys, to_text, to_ttl
+from .._servers import default_token, parse_servers
+from .._steps import If, Op, Owner, Result
+from .batches import commit, delete_prefix, read
+from .session import AsyncSession, open_session
+from .transaction import AsyncTransaction, transact
+from .transport import Transport
+from .watch import AsyncWatch
+
+T = TypeVar("T")
+
+
+class AsyncClient:
+    """A connection pool for one cluster, which concurrent callers may share. All durations are in seconds.
+
+    A write is applied at most once. If it fails, it raises `NotAppliedError` or `UnknownOutcomeError`.
+    A write that is cancelled or interrupted has an unknown outcome.
+
+    Args:
+        servers: URLs of gateways or nodes, as a list or separated by commas. The default is $SCATTER_GATEWAY.
+        token: A token, or a function that returns one. The default is from $SCATTER_TOKEN_FILE or $SCATTER_TOKEN.
+        authority: A PEM file of root CAs, or an SSL context. The default is $SCATTER_AUTHORITY, or the system's CAs.
+            With an authority, an address without a scheme means HTTPS.
+        timeout: The time for one request with its retries, at most 300.
+        attempt_timeout: The time after which a silent server is replaced by the next.
+    """
+
+    def __init__(
+        self,
+        servers: str | Sequence[str] | None = None,
+        *,
+        token: str | Callable[[], str] = default_token,
+        authority: str | Path | ssl.SSLContext | None = None,
+        timeout: float = 30,
+        attempt_timeout: float = 5,
+    ) -> None:
+        source = token if callable(token) else lambda: token
+        self._transport = Transport(parse_servers(servers, authority), source, timeout, attempt_timeout)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Closes the connections, ends the watches, and stops the keep-alives."""
+        await self._transport.aclose()
+
+    async def get(self, key: Data) -> Entry | None:
+        """Reads a key linearizably. Returns None if it is absent."""
+        try:
+            reply = await self._transport.call("GET", "/v1/kv/?" + query(key=key))
+        except RefusedError as error:
+            if error.kind == "key-not-found":
+                return None
+            raise
+        return Entry(to_text(key), reply.version(), reply.body)
+
+    async def get_many(self, keys: Iterable[Data]) -> list[Entry | None]:
+        """Reads up to 1,000 keys and 4 MiB at one moment. Returns an entry or None for each key, in order."""
+        return [to_entry(row) if row else None for row in await read(self._transport, to_keys(keys))]
+
+    async def ttl(self, key: Data) -> float | None:
+        """Returns the approximate time until a key expires, or None if it is absent or has no TTL."""
+        (row,) = await read(self._transport, [to_bytes(key)])
+        return to_ttl(row)
+
+    async def put(
+        self, key: Data, value: Data, *, when: Iterable[If] = (), ttl: float | None = None, session: Owner = None
+    ) -> int:
+        """Runs `Op.put` and returns the new version, or raises `ConditionFailedError`."""
+        result = await self._write(Op.put(key, value, ttl=ttl, session=session), when)
+        return result.version
+
+    async def delete(self, key: Data, *, when: Iterable[If] = ()) -> bool:
+        """Deletes a key and returns whether it existed, or raises `ConditionFailedError`."""
+        result = await self._write(Op.delete(key), when)
+        return bool(result.results[0]["deleted"])
+
+    async def delete_prefix(self, prefix: Data) -> int:
+        """Deletes the keys of a prefix that contains a slash, page by page. Returns how many are known to be deleted.
+
+        The call is not atomic, and a retry can delete keys that were written meanwhile. The timeout restarts after
+        each reply that reports progress. If the call stops halfway, it raises `UnknownOutcomeError`.
+        """
+        return await delete_prefix(self._transport, to_bytes(prefix))
+
+    async def add(self, key: Data, amount: int = 1, *, when: Iterable[If] = (), ttl: float | None = None) -> int:
+        """Runs `Op.add` and returns the new number, or raises `ConditionFailedError`."""
+        result = await self._write(Op.add(key, amount, ttl=ttl), when)
+        return int(result.results[0]["number"])
+
+    async def _write(self, operation: Op, when: Iterable[If]) -> Result:
+        if result := await self.commit([operation], when=when):
+            return result
+        raise ConditionFailedError(f"when[{result.failed}] is false")
+
+    async def commit(self, operations: Iterable[Op], *, when: Iterable[If] = ()) -> Result:
+        """Applies the operations atomically if all conditions hold. Otherwise the result is false."""
+        return await commit(self._transport, operations, when)
+
+    async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]], *, when: Iterable[If] = ()) -> T:
+        """Runs `function`, commits its writes, and returns its result. An exception discards the writes.
+
+        If a key that it read has changed, the function runs again, so it should have no side effects. At most one run
+        commits. Raises `ConflictError` after the timeout, and `ConditionFailedError` if a condition is false.
+        """
+        return await transact(self._transport, function, list(when))
+
+    async def scan(
+        self,
+        prefix: Data | None = None,
+        *,
+        start: Data | None = None,
+        end: Data | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        page_size: int = 1000,
+    ) -> AsyncIterator[Entry]:
+        """Yields the keys of a prefix or of [start, end). Pages are read on demand, at different moments."""
+        keys, cursor = (
+            query(prefix=prefix, start=start, end=end, reverse=reverse, keys_only=keys_only, limit=str(page_size)),
+            "",
+        )
+        while True:
+            reply = await self._transport.call("GET", f"/v1/kv?{keys}{cursor}")
+            page = reply.json()
+            for row in page["keys"]:
+                yield to_entry(row)
+            if not page.get("cursor"):
+                return
+            cursor = "&" + query(cursor=page["cursor"])
+
+    async def snapshot(
+        self, prefix: Data | None = None, *, start: Data | None = None, end: Data | None = None
+    ) -> list[Entry]:
+        """Returns the keys of a prefix or of [start, end) at one moment, up to 32 MiB."""
+        path = "/v1/kv?" + query(prefix=prefix, start=start, end=end, snapshot=True)
+        reply = await self._transport.call("GET", path)
+        return [to_entry(row) for row in reply.json()["keys"]]
+
+    def watch(
+        self, prefix: Data | None = None, *, key: Data | None = None, segment: str | None = None, after: str = ""
+    ) -> AsyncWatch[Event]:
+        """Yields the current state and then all changes, or else the events after the ID `after`.
+
+        The watch resumes through outages of any length, and raises only permanent errors.
+        """
+        return AsyncWatch(self._transport, query(prefix=prefix, key=key, segment=segment), after, lambda event: event)
+
+    def mirror(self, prefix: str) -> AsyncWatch[dict[str, bytes]]:
+        """Yields all keys, without the prefix, and their values: at first and after each change."""
+        return AsyncWatch(self._transport, query(prefix=prefix), "", Mirror(to_text(prefix)).apply)
+
+    def session(self, ttl: float = 15) -> AbstractAsyncContextManager[AsyncSession]:
+        """Keeps a session alive during a block. Leaving it ends the session, or raises `SessionLostError`."""
+        return open_session(self._transport, ttl)

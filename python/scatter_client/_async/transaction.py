@@ -1,0 +1,130 @@
+"""Optimistic transactions: a function's writes are committed if none of its reads has changed."""
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple, TypeVar
+
+from .._clock import backoff, now
+from .._errors import ConditionFailedError, ConflictError, ScatterError
+from .._rows import Data, to_bytes, to_entry, to_keys, to_ttl
+from .._steps import If, Op, Owner
+from . import runtime
+from .batches import commit, read
+from .transport import Transport
+
+T = TypeVar("T")
+
+
+class _State(NamedTuple):
+    value: bytes | None
+    ttl: float | None
+    seen_at: float
+
+    def time_left(self) -> float | None:
+        return None if self.ttl is None else max(0, self.seen_at + self.ttl - now())
+
+    def rewrite(self, key: bytes) -> Op:
+        # Keys outlast their TTL by a moment, so frequent puts with a tiny TTL would keep a key for ever.
+        ttl = self.time_left()
+        return Op.delete(key) if ttl == 0 or self.value is None else Op.put(key, self.value, ttl=ttl)
+
+
+class AsyncTransaction:
+    """The reads and the buffered writes of one run of a function. See `AsyncClient.transact`.
+
+    All reads show one moment, because each request also checks the earlier reads. If one of those has changed, the read
+    raises `ConflictError`, and the function runs again.
+    """
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        self._states: dict[bytes, _State] = {}
+        self._unchanged: list[If] = []
+        # None stands for a put that keeps the expiry. Its TTL is computed at the commit.
+        self._writes: dict[bytes, Op | None] = {}
+        self._reading = runtime.Mutex()
+        self._has_ended = self._has_conflict = False
+
+    async def get(self, key: Data) -> bytes | None:
+        """Returns the value, including this run's own writes, or None if the key is absent."""
+        (value,) = await self.get_many([key])
+        return value
+
+    async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+        """Like `get` for each key, but with at most one request."""
+        return [state.value for state in await self._read(to_keys(keys))]
+
+    async def ttl(self, key: Data) -> float | None:
+        """Returns the approximate time until a key expires, or None if it is absent or has no TTL."""
+        (state,) = await self._read([to_bytes(key)])
+        return state.time_left()
+
+    def put(
+        self, key: Data, value: Data, *, ttl: float | None = None, session: Owner = None, keep_ttl: bool = False
+    ) -> None:
+        """Stores a value at the commit. See `Op.put`.
+
+        With `keep_ttl`, a key that this run has read keeps its expiry, or is deleted if that has passed. `ttl` then
+        applies only if the key is absent.
+        """
+        key, value = to_bytes(key), to_bytes(value)
+        if keep_ttl and (key not in self._states or session is not None):
+            raise ValueError("`keep_ttl` needs an earlier read of the key, and no session")
+        if keep_ttl and self._states[key].value is not None:
+            self._write(key, self._states[key]._replace(value=value), None)
+        else:
+            self._write(key, _State(value, ttl, now()), Op.put(key, value, ttl=ttl, session=session))
+
+    def delete(self, key: Data) -> None:
+        """Deletes a key at the commit."""
+        self._write(to_bytes(key), _State(None, None, now()), Op.delete(key))
+
+    async def _read(self, keys: list[bytes]) -> list[_State]:
+        # Concurrent reads take turns, so that each checks all earlier ones.
+        async with self._reading:
+            self._check_open()
+            if missing := [key for key in dict.fromkeys(keys) if key not in self._states]:
+                try:
+                    rows = await read(self._transport, missing, self._unchanged)
+                except ConflictError:
+                    self._has_conflict = True
+                    raise
+                for key, row in zip(missing, rows, strict=True):
+                    self._states.setdefault(key, _State(to_entry(row).value if row else None, to_ttl(row), now()))
+                    self._unchanged.append(If.version(key, row["version"]) if row else If.absent(key))
+            return [self._states[key] for key in keys]
+
+    def _write(self, key: bytes, state: _State, operation: Op | None) -> None:
+        self._check_open()
+        self._states[key], self._writes[key] = state, operation
+
+    def _check_open(self) -> None:
+        if self._has_ended:
+            raise RuntimeError("the transaction ended when its function returned")
+
+
+async def transact(transport: Transport, function: Callable[[AsyncTransaction], Awaitable[T]], when: list[If]) -> T:
+    deadline, runs = now() + transport.timeout, 0
+    while now() < deadline:
+        txn = AsyncTransaction(transport)
+        try:
+            try:
+                value = await function(txn)
+            finally:
+                txn._has_ended = True
+        except Exception as error:
+            # An outdated read can contradict what the function has read elsewhere, such as in a scan.
+            if not txn._has_conflict and (
+                isinstance(error, ScatterError) or await commit(transport, [], txn._unchanged)
+            ):
+                raise
+        else:
+            if not txn._has_conflict:
+                writes = [operation or txn._states[key].rewrite(key) for key, operation in txn._writes.items()]
+                result = await commit(transport, writes, when + txn._unchanged)
+                if result.failed is None:
+                    return value
+                if result.failed < len(when):
+                    raise ConditionFailedError(f"when[{result.failed}] is false")
+        await runtime.sleep(backoff(runs))
+        runs += 1
+    raise ConflictError(f"other clients changed the transaction's keys during all {runs} runs")

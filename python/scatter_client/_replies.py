@@ -1,0 +1,70 @@
+"""Replies, and what a failed attempt says about its request."""
+
+import json
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from ._errors import RefusedError
+from ._rows import Json
+
+PROBLEM_PREFIX = "urn:scatter:problem:"
+MAX_RETRY_AFTER = 300.0
+
+
+class Reply(NamedTuple):
+    """An HTTP response. The names of its headers are in lower case."""
+
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+    def is_success(self) -> bool:
+        return 200 <= self.status < 300
+
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+    def version(self) -> int:
+        # A proxy may mark the ETag as weak.
+        return int(self.headers["etag"].removeprefix("W/").strip('"'))
+
+    def problem(self) -> Json:
+        """Returns Scatter's description of the error, which is empty if a proxy answered."""
+        with suppress(ValueError, KeyError, TypeError):
+            problem: Json = self.json()
+            if str(problem["type"]).startswith(PROBLEM_PREFIX):
+                return problem
+        return {}
+
+    def retry_after(self) -> float:
+        delay = self.headers.get("retry-after", "")
+        return min(float(delay), MAX_RETRY_AFTER) if delay.isdecimal() else 0
+
+
+class Failure(NamedTuple):
+    """What is known about one failed attempt."""
+
+    error: Exception
+    is_retryable: bool = True
+    may_have_applied: bool = False
+    retry_after: float = 0
+
+    @staticmethod
+    def of_problem(problem: Json) -> "Failure":
+        error = RefusedError(problem["status"], problem["type"].removeprefix(PROBLEM_PREFIX), problem["detail"])
+        is_unknown = problem.get("outcome", "unknown" if error.status >= 500 else "") == "unknown"
+        return Failure(error, problem["retryable"] or is_unknown, is_unknown)
+
+    @staticmethod
+    def of_reply(reply: Reply) -> "Failure":
+        with suppress(KeyError, TypeError):
+            return Failure.of_problem(reply.problem())._replace(retry_after=reply.retry_after())
+        # A proxy may have forwarded the request before it gave up.
+        is_unknown = reply.status >= 500 or reply.status == 408
+        error = RefusedError(reply.status, "", reply.body[:200].decode(errors="replace"))
+        return Failure(error, is_unknown or reply.status == 429, is_unknown, reply.retry_after())
+
+    def is_backpressure(self) -> bool:
+        """Returns whether a working server asked the client to try again later."""
+        error = self.error
+        return isinstance(error, RefusedError) and (error.status == 429 or error.kind in ("overloaded", "conflict"))

@@ -1,0 +1,65 @@
+"""The addresses of servers, and the credentials for them."""
+
+import os
+import re
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import quote, urlsplit
+
+DEFAULT_PORTS = {"http": 80, "https": 443}
+
+
+class Server(NamedTuple):
+    host: str
+    port: int
+    host_header: str
+    base_path: str
+    tls: ssl.SSLContext | None
+
+    def __str__(self) -> str:
+        return f"{'https' if self.tls else 'http'}://{self.host_header}{self.base_path}"
+
+
+def default_token() -> str:
+    file = os.environ.get("SCATTER_TOKEN_FILE")
+    return Path(file).read_text() if file else os.environ.get("SCATTER_TOKEN", "")
+
+
+def parse_servers(urls: str | Sequence[str] | None, authority: str | Path | ssl.SSLContext | None) -> list[Server]:
+    if urls is None:
+        urls = os.environ.get("SCATTER_GATEWAY") or "http://127.0.0.1:8080"
+    if isinstance(urls, str):
+        urls = urls.split(",")
+    if not urls:
+        raise ValueError("the list of servers is empty")
+    authority = authority or os.environ.get("SCATTER_AUTHORITY") or None
+    # Loading the system's CAs is slow.
+    tls = _tls_context(authority) if authority or any("https://" in url.lower() for url in urls) else None
+    return list(dict.fromkeys(_parse(url.strip(), "https" if authority else "http", tls) for url in urls))
+
+
+def _tls_context(authority: str | Path | ssl.SSLContext | None) -> ssl.SSLContext:
+    try:
+        tls = authority if isinstance(authority, ssl.SSLContext) else ssl.create_default_context(cafile=authority)
+    except OSError as error:
+        raise ValueError(f"cannot load root CAs from {authority}: {error}") from error
+    tls.set_alpn_protocols(["http/1.1"])
+    return tls
+
+
+def _parse(text: str, default_scheme: str, tls: ssl.SSLContext | None) -> Server:
+    # Errors and logs show the URL.
+    if "@" in text:
+        raise ValueError("a server URL must not contain credentials; use `token`")
+    with suppress(ValueError):
+        url = urlsplit(text if "://" in text else f"{default_scheme}://{text}")
+        host = (url.hostname or "").encode("idna").decode()
+        if url.scheme in DEFAULT_PORTS and re.fullmatch(r"[\w.:%-]+", host) and not (url.query or url.fragment):
+            port = DEFAULT_PORTS[url.scheme] if url.port is None else url.port
+            header = (f"[{host}]" if ":" in host else host) + ("" if port == DEFAULT_PORTS[url.scheme] else f":{port}")
+            path = quote(url.path.rstrip("/"), safe="/%:;,=+")
+            return Server(host, port, header, path, tls if url.scheme == "https" else None)
+    raise ValueError(f"{text!r} is not a server URL such as http://127.0.0.1:8080")

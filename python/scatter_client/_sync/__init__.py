@@ -1,0 +1,1 @@
+"""The synchronous client. Apart from `runtime`, generate.py derives its modules from those of `_async`."""

@@ -1,0 +1,66 @@
+# Generated from _async/batches.py by python/generate.py. Do not edit.
+# fmt: off
+# ruff: noqa: I001
+"""The requests that read or write several keys."""
+
+import json
+from collections.abc import Iterable
+
+from .._errors import ConflictError, NotAppliedError, UnavailableError, UnknownOutcomeError
+from .._replies import Reply
+from .._rows import Json, query, to_base64
+from .._steps import If, Op, Result
+from . import runtime
+from .transport import Limits, Transport, idempotency_key
+
+# The server's limit for the conditions and operations of one request.
+MAX_STEPS = 1000
+
+
+def commit(
+    transport: Transport, operations: Iterable[Op], when: Iterable[If], limits: Limits | None = None
+) -> Result:
+    request = {"if": [step._json for step in when], "then": [step._json for step in operations], "else": []}
+    if not any(request.values()):
+        return Result(None, 0, [])
+    is_write = any(step["op"] != "get" for step in request["then"])
+    body, headers = json.dumps(request).encode(), idempotency_key() if is_write else None
+    response = transport.call("POST", "/v1/txn", body, headers=headers, is_write=is_write, limits=limits)
+    try:
+        reply = response.json()
+        return Result(None if reply["succeeded"] else reply["failed"], reply.get("version", 0), reply["results"])
+    except (ValueError, KeyError, TypeError) as error:
+        kind = UnknownOutcomeError if is_write else UnavailableError
+        raise kind("the reply is incomplete or not from Scatter") from error
+
+
+def read(transport: Transport, keys: list[bytes], unchanged: Iterable[If] = ()) -> list[Json | None]:
+    """Returns the keys' rows at one moment at which the conditions hold, or raises `ConflictError`."""
+    result = commit(transport, [Op({"op": "get", "key_base64": to_base64(key)}) for key in keys], unchanged)
+    if not result:
+        raise ConflictError("a key that the transaction read has changed")
+    return list(result.results)
+
+
+def _has_progress(reply: Reply) -> bool:
+    return reply.is_success() or bool(reply.problem().get("deleted"))
+
+
+def delete_prefix(transport: Transport, prefix: bytes) -> int:
+    deleted, cursor = 0, None
+    while True:
+        path = "/v1/kv?" + query(prefix=prefix, cursor=cursor)
+        try:
+            reply = transport.call("DELETE", path, is_write=True, accept=_has_progress)
+        except NotAppliedError as error:
+            if deleted:
+                raise UnknownOutcomeError(f"the prefix delete stopped after {deleted} keys: {error}") from error
+            raise
+        try:
+            progress = reply.json()
+            deleted, cursor = deleted + int(progress["deleted"]), progress.get("cursor")
+        except (ValueError, KeyError, TypeError) as error:
+            raise UnknownOutcomeError("the reply is incomplete or not from Scatter") from error
+        if reply.is_success():
+            return deleted
+        runtime.sleep(min(reply.retry_after(), transport.timeout))

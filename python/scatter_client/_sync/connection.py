@@ -1,0 +1,192 @@
+# Generated from _async/connection.py by python/generate.py. Do not edit.
+# fmt: off
+# ruff: noqa: I001
+"""One HTTP/1.1 connection: a non-blocking socket, with h11 as the protocol.
+
+Closing never waits and takes no shared lock, so it is safe during cancellation and garbage collection. All progress is
+kept in fields, so a read that was abandoned or cancelled can be repeated.
+"""
+
+import os
+import socket
+import ssl
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+import h11
+
+from .._clock import CHECK_INTERVAL, AbandonedError, TimeLeft, now
+from .._replies import Reply
+from .._servers import Server
+from . import runtime
+
+T = TypeVar("T")
+CHUNK_BYTES = 65536
+MAX_HEAD_BYTES = 100 * 1024
+WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+
+
+class Connection:
+    """Carries one request at a time. A failure raises `OSError`."""
+
+    def __init__(self, server: Server) -> None:
+        self._socket: socket.socket | None = None
+        self._process = os.getpid()
+        # Keeps `interrupt` from using a file descriptor that has been closed and reused.
+        self._closing = threading.RLock()
+        self._http = h11.Connection(h11.CLIENT, MAX_HEAD_BYTES)
+        self._addresses: list[tuple[Any, ...]] = []
+        self.server, self.is_established, self.last_active = server, False, now()
+
+    def begin(
+        self, method: str, path: str, headers: dict[str, str], body: bytes, timeout: float, read_timeout: float
+    ) -> None:
+        """Prepares a request, which the first read sends. The timeouts limit each period without progress."""
+        fields = {"Host": self.server.host_header, "User-Agent": "scatter-client", "Accept-Encoding": "identity"}
+        if method in ("PUT", "POST"):
+            fields["Content-Length"] = str(len(body))
+        head = h11.Request(method=method, target=self.server.base_path + path, headers=[*(fields | headers).items()])
+        parts = (self._http.send(event) or b"" for event in (head, h11.Data(body), h11.EndOfMessage()))
+        self._unsent = memoryview(b"".join(parts))
+        self._head: Reply | None = None
+        self._chunks: list[bytes] = []
+        self._timeout, self._read_timeout, self.last_active = timeout, read_timeout, now()
+
+    def read_head(self, time_left: TimeLeft) -> Reply:
+        """Sends the request, and returns the reply without its body."""
+        if not self.is_established:
+            self._establish(time_left)
+        while self._unsent:
+            try:
+                send = partial(self._stream.send, self._unsent[:CHUNK_BYTES])
+                sent = self._when_ready(send, self._timeout, time_left, to_write=True)
+            except (ConnectionError, ssl.SSLError):
+                # The server may have refused the request without reading all of it.
+                sent = len(self._unsent)
+            self._unsent = self._unsent[sent:] or memoryview(b"")
+        while self._head is None:
+            event = self._next_event(time_left)
+            if isinstance(event, h11.Response):
+                headers = {name.decode(): value.decode("latin-1") for name, value in event.headers}
+                self._head = Reply(event.status_code, headers, b"")
+        return self._head
+
+    def read_chunk(self, time_left: TimeLeft) -> bytes:
+        """Returns the next part of the body, which is empty at the end."""
+        event = self._next_event(time_left)
+        return bytes(event.data) if isinstance(event, h11.Data) else b""
+
+    def read_reply(self, time_left: TimeLeft) -> Reply:
+        head = self.read_head(time_left)
+        while chunk := self.read_chunk(time_left):
+            self._chunks.append(chunk)
+        body, self._chunks = b"".join(self._chunks), []
+        return head._replace(body=body)
+
+    def recycle(self) -> bool:
+        """Prepares for another request, and returns whether that is possible."""
+        if self._http.our_state is self._http.their_state is h11.DONE and not self._http.trailing_data[0]:
+            self._http.start_next_cycle()
+            return True
+        return False
+
+    def is_inherited(self) -> bool:
+        """A forked child must not use its parent's connection, or it could receive the parent's replies."""
+        return self._process != os.getpid()
+
+    def is_quiet(self) -> bool:
+        """Returns whether the server has neither closed this idle connection nor written to it."""
+        try:
+            self._stream.recv(1)
+        except OSError as error:
+            return isinstance(error, WOULD_BLOCK)
+        return False
+
+    def interrupt(self) -> None:
+        """Makes a read in another thread or task fail."""
+        if not self.is_inherited():
+            with self._closing, suppress(OSError):
+                # The method of `SSLSocket` would also turn off encryption for the other thread.
+                socket.socket.shutdown(self._stream, socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        with self._closing:
+            stream, self._socket = self._socket, None
+        if stream is not None:
+            stream.close()
+
+    def __del__(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+
+    @property
+    def _stream(self) -> socket.socket:
+        if self._socket is None:
+            raise ConnectionError("the connection is closed")
+        return self._socket
+
+    def _establish(self, time_left: TimeLeft) -> None:
+        if not self._addresses:
+            self._addresses = list(runtime.resolve(self.server.host, self.server.port, self._timeout))
+        # A TLS socket is already connected, and its handshake continues.
+        while not isinstance(self._socket, ssl.SSLSocket):
+            try:
+                self._when_ready(self._connect, self._timeout / len(self._addresses), time_left, to_write=True)
+                break
+            except OSError:
+                self.close()
+                del self._addresses[0]
+                if not self._addresses:
+                    raise
+        if tls := self.server.tls:
+            if not isinstance(self._socket, ssl.SSLSocket):
+                host = self.server.host
+                self._socket = tls.wrap_socket(self._stream, server_hostname=host, do_handshake_on_connect=False)
+            self._when_ready(self._socket.do_handshake, self._timeout, time_left)
+        self.is_established = True
+
+    def _connect(self) -> None:
+        if self._socket is None:
+            family, kind, protocol, _, address = self._addresses[0]
+            self._socket, self.last_active = socket.socket(family, kind, protocol), now()
+            self._socket.setblocking(False)
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._socket.connect(address)
+        if code := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code))
+        try:
+            self._socket.getpeername()
+        except OSError:
+            raise BlockingIOError from None
+
+    def _next_event(self, time_left: TimeLeft) -> object:
+        try:
+            while (event := self._http.next_event()) is h11.NEED_DATA:
+                # A fast stream must not starve other tasks.
+                runtime.sleep(0)
+                data = self._when_ready(partial(self._stream.recv, CHUNK_BYTES), self._read_timeout, time_left)
+                if not data and self._head is None:
+                    raise ConnectionError("the server closed the connection without a reply")
+                self._http.receive_data(data)
+        except h11.RemoteProtocolError as error:
+            raise ConnectionError(f"the reply is incomplete or not HTTP: {error}") from error
+        return event
+
+    def _when_ready(self, act: Callable[[], T], timeout: float, time_left: TimeLeft, to_write: bool = False) -> T:
+        """Repeats an operation on the socket until it does not block."""
+        while True:
+            try:
+                result, self.last_active = act(), now()
+                return result
+            except WOULD_BLOCK as error:
+                if isinstance(error, ssl.SSLError):
+                    to_write = isinstance(error, ssl.SSLWantWriteError)
+            allowed, wanted = self.last_active + timeout - now(), time_left()
+            if allowed <= 0:
+                raise TimeoutError(f"the server was silent for {timeout:.3g} s")
+            if wanted <= 0:
+                raise AbandonedError("the server has not replied")
+            runtime.wait_for_socket(self._stream, to_write, min(allowed, wanted, CHECK_INTERVAL))

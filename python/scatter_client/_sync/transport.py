@@ -1,0 +1,193 @@
+# Generated from _async/transport.py by python/generate.py. Do not edit.
+# fmt: off
+# ruff: noqa: I001
+"""Sends requests with retries and failover, and decides whether a failed write may have been applied."""
+
+import math
+import ssl
+import uuid
+from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from typing import Protocol
+from weakref import WeakValueDictionary
+
+from .._clock import CHECK_INTERVAL, AbandonedError, TimeLeft, backoff, now, unlimited
+from .._errors import RefusedError, UnavailableError, UnknownOutcomeError
+from .._replies import Failure, Reply
+from .._rows import milliseconds
+from .._servers import Server
+from . import runtime
+from .pool import Pool
+
+# Servers remember an idempotency key for ten minutes. The other half allows for lock waits and delayed requests.
+MAX_TIMEOUT = 300.0
+# The server gets this share of an attempt's time, so that its verdict arrives before the client hangs up.
+SERVER_SHARE = 0.9
+# A request tries the next server after this many refusals by a busy one.
+MAX_REFUSALS = 2
+# These errors are stored under the idempotency key, so they are the outcome of all attempts.
+RECORDED_ERRORS = ("condition-failed", "add-failed")
+
+
+class Dependant(Protocol):
+    def _on_client_closed(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class Limits:
+    """The time limits of a session's request. Such a request never queues, and may outlast the client's closing."""
+
+    timeout: float
+    attempt_timeout: float
+    time_left: TimeLeft = unlimited
+    # The end of a long poll. The timeout starts then.
+    wait_until: float = -math.inf
+
+
+@dataclass
+class Attempts:
+    """The failed attempts of one request."""
+
+    failures: int = 0
+    refusals: int = 0
+    untrusted: set[Server] = field(default_factory=set)
+    # The server that only this request uses, because the client's server is busy.
+    detour: Server | None = None
+
+
+def idempotency_key() -> dict[str, str]:
+    return {"Idempotency-Key": str(uuid.uuid4())}
+
+
+def sleep_until(moment: float, time_left: TimeLeft) -> None:
+    while (delay := min(moment - now(), time_left(), CHECK_INTERVAL)) > 0:
+        runtime.sleep(delay)
+
+
+class Transport:
+    """Uses one server until it fails, and then the next."""
+
+    def __init__(self, servers: list[Server], token: Callable[[], str], timeout: float, attempt_timeout: float) -> None:
+        if not (0 < timeout <= MAX_TIMEOUT and attempt_timeout > 0):
+            raise ValueError(
+                f"timeouts must be positive, and at most {MAX_TIMEOUT:g} s because idempotency keys expire"
+            )
+        self.servers, self.server = servers, servers[0]
+        self.token, self.timeout, self.attempt_timeout = token, timeout, attempt_timeout
+        self.scheduler = runtime.Scheduler()
+        self._pools = {server: Pool(server) for server in servers}
+        self._dependants: WeakValueDictionary[int, Dependant] = WeakValueDictionary()
+        self._is_closed = False
+
+    def register(self, dependant: Dependant) -> None:
+        """Makes a watch or session end when the client is closed."""
+        self._dependants[id(dependant)] = dependant
+        self._check_open()
+
+    def close(self) -> None:
+        self._is_closed = True
+        for reference in self._dependants.valuerefs():
+            if dependant := reference():
+                dependant._on_client_closed()
+        for pool in self._pools.values():
+            pool.close()
+        self.scheduler.close()
+
+    def credentials(self) -> dict[str, str]:
+        token = self.token().strip()
+        if not (token.isascii() and token.isprintable()):
+            raise ValueError("the token must be one line of ASCII")
+        return {"Authorization": f"Bearer {token}"} if token else {}
+
+    def fail_over(self, server: Server, failure: Failure, attempts: Attempts) -> None:
+        """Chooses the server for the next attempt. Raises if a retry cannot help."""
+        if not failure.is_retryable:
+            raise failure.error
+        attempts.failures += 1
+        successor = self.servers[(self.servers.index(server) + 1) % len(self.servers)]
+        if failure.is_backpressure():
+            attempts.refusals += 1
+            if attempts.refusals % MAX_REFUSALS == 0:
+                attempts.detour = successor
+        elif self.server == server:
+            self.server, attempts.detour = successor, None
+        elif attempts.detour:
+            attempts.detour = successor
+        if isinstance(failure.error, ssl.SSLCertVerificationError):
+            attempts.untrusted.add(server)
+            if len(attempts.untrusted) == len(self.servers):
+                raise UnavailableError(f"{server} is not trusted; check `authority`: {failure.error}")
+
+    def call(
+        self,
+        method: str,
+        path: str,
+        body: bytes = b"",
+        *,
+        headers: dict[str, str] | None = None,
+        is_write: bool = False,
+        limits: Limits | None = None,
+        accept: Callable[[Reply], bool] = Reply.is_success,
+    ) -> Reply:
+        """Repeats a request until it gets a reply that `accept` approves."""
+        is_ordinary, limits = limits is None, limits or Limits(self.timeout, self.attempt_timeout)
+        deadline = max(now(), limits.wait_until) + limits.timeout
+        # An attempt just before the deadline would turn a clean failure into an unknown outcome.
+        last_start = deadline - min(1, limits.timeout / 10)
+        attempts, is_in_doubt, cause = Attempts(), False, "no time was left"
+        try:
+            while True:
+                with self.scheduler.request_slot() if is_ordinary else nullcontext():
+                    if is_ordinary:
+                        self._check_open()
+                    # The token function may be slow, so the clock is read after it.
+                    fields, server = (headers or {}) | self.credentials(), attempts.detour or self.server
+                    if now() >= last_start or limits.time_left() <= 0:
+                        break
+                    outcome = self._attempt(server, method, path, fields, body, limits, deadline)
+                if isinstance(outcome, Reply):
+                    if accept(outcome):
+                        return outcome
+                    outcome = Failure.of_reply(outcome)
+                # A later "not applied" describes only its own attempt, so it never clears the doubt.
+                is_in_doubt |= is_write and outcome.may_have_applied
+                if not isinstance(outcome.error, AbandonedError):
+                    self.fail_over(server, outcome, attempts)
+                cause, retry_at = f"{server}: {outcome.error}", now() + outcome.retry_after + backoff(attempts.failures)
+                if retry_at >= last_start:
+                    break
+                sleep_until(retry_at, limits.time_left)
+            raise UnavailableError(f"no attempt succeeded within {limits.timeout:g} s ({cause})")
+        except Exception as error:
+            if is_in_doubt and not (isinstance(error, RefusedError) and error.kind in RECORDED_ERRORS):
+                raise UnknownOutcomeError(f"the write may have been applied: {error}") from error
+            raise
+
+    def _attempt(
+        self, server: Server, method: str, path: str, headers: dict[str, str], body: bytes, limits: Limits, end: float
+    ) -> Reply | Failure:
+        timeout = max(0.001, min(self.attempt_timeout, limits.attempt_timeout, end - now()))
+        wait, preferred = max(0, limits.wait_until - now()), self.server
+        if wait:
+            # `Request-Timeout` would have to include the wait, which can exceed the server's maximum timeout.
+            path += f"&wait={milliseconds(wait)}ms"
+        else:
+            headers["Request-Timeout"] = f"{milliseconds(timeout * SERVER_SHARE)}ms"
+
+        def time_left() -> float:
+            # A long poll cannot tell that its server hangs, so it follows the other requests.
+            return 0 if wait and self.server not in (preferred, server) else limits.time_left()
+
+        connection = self._pools[server].take()
+        try:
+            connection.begin(method, path, headers, body, timeout, wait + timeout)
+            return connection.read_reply(time_left)
+        except (OSError, AbandonedError) as error:
+            return Failure(error, may_have_applied=connection.is_established)
+        finally:
+            self._pools[server].give_back(connection)
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise RuntimeError("the client is closed")
