@@ -16,12 +16,16 @@
 //! removes the file with the range tombstone last. The tombstone is then written again, because it must still hide the
 //! dropped keys in the straddling files.
 
+use super::background::take_text;
 use super::{RocksBatch, RocksStore, store_error};
+use librocksdb_sys as ffi;
 use parking_lot::Mutex;
-use rocksdb::LiveFile;
+use rocksdb::{AsRawPtr, LiveFile};
 use scatter_core::group::StoreSpan;
 use scatter_core::store::{Batch, Store, StoreError};
 use std::cmp::Reverse;
+use std::ffi::CString;
+use std::ptr::{null, null_mut};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -162,6 +166,11 @@ impl RocksStore {
         // A compaction rewrites a file of the last level only if a higher level overlaps it.
         self.rewrite_tombstones(&Vec::from_iter(leftovers.iter().map(|(_, range)| range.clone())))?;
         self.flush()?;
+        if self.inner.background.status().failed_compactions > 0
+            && let Err(error) = self.lift_space_check()
+        {
+            tracing::debug!(%error, "cannot lift the free space check of compactions");
+        }
         let queued = || self.inner.reclaim_queue.ranges.lock().len();
         let queued_before = queued();
         for (bytes, range) in leftovers.iter_mut().rev() {
@@ -176,6 +185,39 @@ impl RocksStore {
             pause(*bytes);
         }
         Ok(())
+    }
+
+    /// Lets RocksDB try large compactions again within five seconds, which is less than [`MAX_PASSES`] polls.
+    ///
+    /// After a compaction has run out of space, RocksDB wants free space for twice the input of every compaction, even
+    /// if all its keys were dropped. The check ends once the input of the *last started* compaction fits on the disk
+    /// (version 11.8, `file/sst_file_manager_impl.cc`), and the C API has no call that ends it. This function therefore
+    /// compacts the smallest file of level 0 by itself. The next compaction that runs out of space restores the check.
+    fn lift_space_check(&self) -> Result<(), StoreError> {
+        let files = self.inner.db.live_files().map_err(store_error)?;
+        let smallest = files.into_iter().filter(|file| file.level == 0).min_by_key(|file| file.size);
+        let Some(name) = smallest.and_then(|file| CString::new(file.name).ok()) else { return Ok(()) };
+        let (names, mut text) = ([name.as_ptr()], null_mut());
+        let error = &raw mut text;
+        self.inner.trash.without_headroom(|| {
+            // SAFETY: the database, the name and the error outlive the call. The options and the outputs may be null.
+            unsafe {
+                let db = self.inner.db.as_raw_ptr();
+                ffi::rocksdb_compact_files(
+                    db,
+                    null(),
+                    names.as_ptr(),
+                    1,
+                    0,
+                    0,
+                    null_mut(),
+                    null_mut(),
+                    null_mut(),
+                    error,
+                );
+            }
+        });
+        take_text(text).map_or(Ok(()), |text| Err(store_error(text)))
     }
 
     /// Adds ranges to `leftovers` and measures them all. Keeps the [`MAX_WAITING`] largest.

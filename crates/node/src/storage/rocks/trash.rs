@@ -84,6 +84,18 @@ impl Trash {
         result
     }
 
+    /// Runs `compact` without the spare space of one memtable, which RocksDB demands after it has run out of space.
+    pub(super) fn without_headroom(&self, compact: impl FnOnce()) {
+        let set_headroom = |bytes| {
+            // SAFETY: the manager lives until `self` is dropped.
+            unsafe { ffi::rocksdb_sst_file_manager_set_compaction_buffer_size(self.manager.as_ptr(), bytes) };
+        };
+        set_headroom(1);
+        compact();
+        // Zero selects the default.
+        set_headroom(0);
+    }
+
     /// Deletes all trash, waiting at most [`EMPTY_TIMEOUT`]. Polls, because the C API does not signal completion.
     pub(super) fn empty(&self) {
         let begun = Instant::now();

@@ -9,6 +9,7 @@
 //! the number of level 0 files.
 
 use super::{Inner, MAX_MEMTABLES, RocksStore};
+use rocksdb::statistics::Ticker;
 use scatter_core::store::StoreError;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -71,6 +72,8 @@ impl RocksStore {
             return Ok(());
         }
         let mut compacted_at = Instant::now();
+        let refusals = || inner.options.get_ticker_count(Ticker::CompactionCancelled);
+        let refused_before = refusals();
         loop {
             let status = inner.background.status();
             let lag = inner.lag();
@@ -78,8 +81,9 @@ impl RocksStore {
                 compacted_at = Instant::now();
             }
             // RocksDB silently skips compactions that do not fit on the disk. Do not wait for a skipped compaction,
-            // because that would block the deletes that free space.
-            let is_skipped = lag == Some(Lag::Compactions) && compacted_at.elapsed() >= COMPACTION_TIMEOUT;
+            // because that would block the deletes that free space. It counts as running while it awaits its retry.
+            let is_skipped = lag == Some(Lag::Compactions)
+                && (compacted_at.elapsed() >= COMPACTION_TIMEOUT || refusals() > refused_before);
             if lag.is_none() || is_skipped {
                 (throttle.unseen_bytes, throttle.failed_compactions) = (0, status.failed_compactions);
                 let has_space = inner.int_property(LEVEL0_FILES) < MAX_FILES_UNCOMPACTED;
