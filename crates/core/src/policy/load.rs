@@ -150,6 +150,7 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
             || operations == Some(0)
     });
     let cold = alive
+        && roster.knows_locations()
         && is_light
         && group.session_permille < SPLIT_SESSION_PERMILLE / 4
         && bytes.is_some_and(|bytes| bytes < settings.merge_bytes)

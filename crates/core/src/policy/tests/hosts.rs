@@ -80,6 +80,17 @@ fn optional_changes_wait_for_the_host_of_every_voter() {
 }
 
 #[test]
+fn a_merge_waits_for_the_host_of_a_shared_voter() {
+    for (hosts, unreported, merges) in [("xyzw", None, true), ("xyxw", None, false), ("xyxw", Some(3), false)] {
+        let mut fixture = on_hosts(hosts).only(|switches| (switches.merge, switches.zones) = (true, true));
+        (fixture.load.bytes, fixture.load.operations_per_second) = (1 << 20, 0);
+        fixture.successor = (2, (2..=4).map(member).collect(), fixture.load);
+        fixture.unreported = unreported;
+        assert_eq!(fixture.first(1).is_some_and(|(_, reason)| reason == "cold"), merges, "{hosts} {unreported:?}");
+    }
+}
+
+#[test]
 fn an_unknown_host_delays_a_drain_but_no_replacement() {
     let now = Instant(1 << 50);
     let mut fixture = on_hosts("xyzw");
