@@ -45,7 +45,7 @@ impl ServerMetrics {
                 &series,
             )?,
             refusals: Counters::new(
-                "scatter_refusals_total",
+                "scatter_limited_total",
                 "HTTP requests that a limit has refused, by limiter.",
                 &["limiter"],
                 &Vec::from_iter(Limiter::ALL.iter().map(|limiter| vec![limiter.name()])),

@@ -32,7 +32,7 @@ fn require_token(cluster: &mut Cluster, other_ports: &[SocketAddr]) {
 }
 
 fn refusals(server: SocketAddr, limiter: &str) -> u64 {
-    http::metric(server, &format!("scatter_refusals_total{{limiter=\"{limiter}\"}}")).expect("a counter")
+    http::metric(server, &format!("scatter_limited_total{{limiter=\"{limiter}\"}}")).expect("a counter")
 }
 
 fn queue_total(cluster: &Cluster, what: &str, queue: &str) -> u64 {
