@@ -186,9 +186,9 @@ browser: deps ## Tests the admin page in Chromium and saves screenshots in targe
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/browser.sh crates/admin/browser $(ARGS)
 
-python-test: deps ## Tests the Python client and its guides, with lost replies and killed nodes; ARGS goes to pytest
+python-test: deps ## Tests the Python clients and their guides, with lost replies and killed nodes; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
-	@python=$$(scripts/python.sh crates/admin/browser/requirements.txt); \
+	@python=$$(scripts/python.sh python/tests/requirements.txt); \
 	    $(WITH_PROGRAMS) exec "$$python/python" -B -m pytest -q -p no:cacheprovider python/tests $(ARGS)
 
 recipes: deps ## Tests docs/how-to/coordination.md with curl, Python, and Chromium behind nginx; ARGS goes to pytest

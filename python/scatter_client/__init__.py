@@ -15,14 +15,14 @@ from ._errors import (
     UnavailableError,
     UnknownOutcomeError,
 )
-from ._events import Change, Event
-from ._lock import Lock
 from ._rows import Entry
+from ._session import Lock
 from ._steps import If, Op, Result
 from ._sync.client import Client
 from ._sync.session import Session
 from ._sync.transaction import Transaction
 from ._sync.watch import Watch
+from ._watch import Change, Event
 
 __all__ = [
     "AsyncClient",

@@ -1,6 +1,6 @@
 """A copy of a prefix, built from the events of a watch."""
 
-from ._events import Event
+from ._watch import Event
 
 
 class Mirror:

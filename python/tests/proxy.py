@@ -36,6 +36,8 @@ class Proxy(ThreadingHTTPServer):
         self.url, self.gateway = url(self.server_port), cluster.http()
         self.plan: Iterator[Action] = iter(())
         self.writes: list[float] = []
+        self.also_planned = "DELETE /v1/kv"
+        self.bodies: list[bytes] = []
         self.paths: list[str] = []
         self.is_delaying, self.resume, self.has_resumed = Event(), Event(), Event()
         Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
@@ -43,6 +45,7 @@ class Proxy(ThreadingHTTPServer):
 
 class Handler(BaseHTTPRequestHandler):
     server: Proxy
+    protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
     def delay(self) -> None:
@@ -51,8 +54,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def forward(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.bodies.append(body)
         action: Action = "pass"
-        if "Idempotency-Key" in self.headers or self.requestline.startswith("DELETE /v1/kv"):
+        if "Idempotency-Key" in self.headers or self.requestline.startswith(self.server.also_planned):
             self.server.paths.append(self.path)
             self.server.writes.append(time.monotonic())
             action = next(self.server.plan, action)
@@ -66,10 +70,13 @@ class Handler(BaseHTTPRequestHandler):
             self.delay()
         if action in ("delay request", "delay reply"):
             self.server.has_resumed.set()
-        if action != "lose":
+        if action == "lose":
+            self.close_connection = True
+        else:
             self.send_response_only(reply.status_code)
             for name in {"content-type", "etag", "retry-after"} & reply.headers.keys():
                 self.send_header(name, reply.headers[name])
+            self.send_header("Content-Length", str(len(reply.content)))
             self.end_headers()
             self.wfile.write(reply.content)
 

@@ -10,6 +10,7 @@ import pytest
 
 from blocking import Connect
 from harness import TIMEOUT, until
+from proxy import Proxy
 from scatter_client import (
     Client,
     ConditionFailedError,
@@ -185,6 +186,22 @@ def test_a_transaction_sees_one_moment(client: Client, swallowed: tuple[type[Exc
     seen: list[object] = []
     client.transact(read)
     assert seen == [(b"new", b"new")]
+
+
+def test_a_long_transaction_leaves_a_false_cycle_at_a_linear_cost(proxied: Client, proxy: Proxy) -> None:
+    def walk(txn: Transaction) -> int:
+        key, steps = b"list/0", 0
+        while successor := txn.get(key):
+            key, steps = successor, steps + 1
+            if steps > 100:
+                pytest.fail("the walk is endless")
+            if steps == 40:
+                proxied.commit([Op.delete("list/0"), Op.put("list/40", "list/0")])
+        return steps
+
+    proxied.commit(Op.put(f"list/{n}", f"list/{n + 1}") for n in range(40))
+    assert proxied.transact(walk) == 0
+    assert sum(body.count(b'"version"') for body in proxy.bodies) < 4 * 40
 
 
 def test_a_transaction_keeps_a_ttl(client: Client, package: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,14 +4,14 @@ import asyncio
 import gc
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from itertools import count
+from itertools import count, repeat
 from typing import Any
 
 import pytest
 
 from harness import TIMEOUT
-from proxy import Action, Proxy
-from scatter_client import AsyncClient, AsyncSession, AsyncTransaction, Op
+from proxy import Action, Proxy, refusal
+from scatter_client import AsyncClient, AsyncSession, AsyncTransaction, Op, UnavailableError
 from scatter_client._async import runtime
 from secure_cluster import sockets
 
@@ -58,6 +58,8 @@ async def cancel(task: asyncio.Task[Any], repeatedly: bool) -> None:
 
 @pytest.mark.parametrize("repeatedly", [False, True])
 async def test_cancellation_at_every_wait(repeatedly: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    was_cancelled = False
+
     async def work(client: AsyncClient) -> None:
         async with client.session(1000) as session, client.mirror("locks/") as states:
             await anext(states)
@@ -164,3 +166,22 @@ async def test_a_conflict_in_a_task_group_repeats_the_transaction() -> None:
 
     async with leak_free_client() as client:
         assert await client.transact(read) == [b"new"] * 3
+
+
+async def test_a_refused_lock_request_needs_no_withdrawal(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def cancelled_backoff(*_: object) -> None:
+        raise asyncio.CancelledError
+
+    async with AsyncClient(proxy.url, timeout=TIMEOUT, attempt_timeout=30) as client, client.session(1000) as session:
+        proxy.plan = repeat(refusal(429, "quota", 1))
+        monkeypatch.setattr("scatter_client._async.transport.sleep_until", cancelled_backoff)
+        with pytest.raises(asyncio.CancelledError):
+            await hold(session)
+    assert len(proxy.writes) == 1
+
+
+async def test_a_queued_request_keeps_its_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runtime, "MAX_REQUESTS", 0)
+    async with AsyncClient(timeout=0.05) as client, asyncio.timeout(TIMEOUT):
+        with pytest.raises(UnavailableError):
+            await client.add("n")

@@ -176,6 +176,9 @@ def test_a_prefix_delete_continues_and_reports_a_partial_result(proxied: Client,
         proxied.delete_prefix("a/")
     with pytest.raises(RefusedError):
         proxied.delete_prefix("a/")
+    proxy.plan = iter(["lose"])
+    with pytest.raises(UnknownOutcomeError, match="may still delete"):
+        proxied.delete_prefix("a/")
 
 
 def test_a_connection_that_the_server_closed_causes_no_doubt(

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from blocking import Connect
+from proxy import Proxy
 from scatter_client import Client, RefusedError, UnavailableError
 from secure_cluster import SecureCluster
 
@@ -24,10 +25,10 @@ def test_an_authority_is_needed_and_implies_https(
     assert client.add("app/a") == 1
 
 
-def test_a_certificate_must_name_its_host(cluster: SecureCluster, connect: Connect) -> None:
+def test_a_certificate_must_name_its_host(proxy: Proxy, connect: Connect) -> None:
     # This is another spelling of 127.0.0.1.
     with pytest.raises(UnavailableError, match="not trusted.*mismatch"):
-        connect(f"https://127.1:{cluster.gateway_port}").get("app/a")
+        connect(f"https://127.1:{proxy.server_port}").get("app/a")
 
 
 def test_the_token_file_is_read_again(

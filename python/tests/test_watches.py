@@ -5,7 +5,8 @@ import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import TypeVar
+from threading import Event
+from typing import Any, TypeVar
 
 import pytest
 
@@ -13,7 +14,7 @@ from blocking import Connect
 from harness import TIMEOUT, Process, until
 from scatter_client import Client, Watch
 from scatter_client._clock import now
-from scatter_client._events import EventParser
+from scatter_client._watch import EventParser
 from secure_cluster import SecureCluster, sockets, url
 
 T = TypeVar("T")
@@ -78,7 +79,7 @@ def test_requests_reuse_a_connection_beside_many_watches(
     client = connect(attempt_timeout=30)
     watches = [client.mirror("many/") for _ in range(70)]
     assert [next(watch) for watch in watches] == [{}] * 70
-    before, used = sockets(), []
+    before, used = sockets(), list[str]()
     for _ in range(5):
         client.get("many/a")
         used += sockets() - before
@@ -125,3 +126,31 @@ def test_events_may_be_cut_anywhere() -> None:
         parser.feed(stream[:cut])
         parser.feed(stream[cut:])
         assert (list(parser.messages), parser.comments) == ([{"event": "a", "data": "ü\u2028x"}], 1)
+
+
+def test_a_confirmation_from_a_backlog_does_not_count(
+    client: Client, package: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events = client.watch("quiet/")
+    assert "live" in (event.kind for event in events)
+    events._parser.messages.append({"event": "progress", "id": "old", "data": "{}"})
+    monkeypatch.setattr(f"{package}.watch.now", lambda: now() + 16)
+    assert next(events).kind == "progress" and events.stale
+    until(lambda: not poll(events) and not events.stale, "the end of the backlog")
+
+
+def test_a_slow_lookup_is_shared_and_delays_no_timeout(
+    cluster: SecureCluster, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def slow(*address: Any, **options: Any) -> object:
+        if not options["flags"]:
+            lookups.append(answer.wait(TIMEOUT))
+        return look_up(*address, **options)
+
+    look_up, answer, lookups = socket.getaddrinfo, Event(), list[bool]()
+    monkeypatch.setattr(socket, "getaddrinfo", slow)
+    client = connect(f"localhost:{cluster.gateway_port}", attempt_timeout=30)
+    watches = [client.mirror("quiet/") for _ in range(3)]
+    assert [poll(watch) for watch in watches] == [None] * 3
+    answer.set()
+    assert [next(watch) for watch in watches] == [{}] * 3 and lookups == [True]

@@ -2,8 +2,8 @@
 
 import asyncio
 import socket
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 from .._clock import MAX_CLEANUP_WAIT
@@ -52,19 +52,6 @@ async def wait_for_socket(stream: socket.socket, to_write: bool, timeout: float)
         (loop.remove_writer if to_write else loop.remove_reader)(descriptor)
 
 
-async def resolve(host: str, port: int, timeout: float) -> Sequence[tuple[Any, ...]]:
-    with suppress(socket.gaierror):
-        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-    lookup = asyncio.create_task(asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM))
-    try:
-        await asyncio.wait([lookup], timeout=timeout)
-        if not lookup.done():
-            raise TimeoutError(f"the lookup of {host} timed out")
-        return lookup.result()
-    finally:
-        lookup.cancel()
-
-
 class Scheduler:
     """Owns the tasks of one client, and limits its concurrent requests."""
 
@@ -72,13 +59,23 @@ class Scheduler:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._slots: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
 
-    def request_slot(self) -> asyncio.Semaphore:
+    @asynccontextmanager
+    async def request_slot(self, timeout: float) -> AsyncIterator[bool]:
+        """Yields whether the request got its turn within the timeout."""
         loop, slots = asyncio.get_running_loop(), self._slots
         if slots is None or slots[0] is not loop:
             slots = self._slots = loop, asyncio.Semaphore(MAX_REQUESTS)
-        return slots[1]
+        has_slot = False
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    has_slot = await slots[1].acquire()
+            yield has_slot
+        finally:
+            if has_slot:
+                slots[1].release()
 
-    def spawn(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
+    def spawn(self, name: str, work: Callable[[], Coroutine[Any, Any, object]]) -> Callable[[], object]:
         """Starts background work, and returns a function that hastens its end."""
         return self._start(name, work()).cancel
 

@@ -6,13 +6,13 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from .._clock import deadline_after, now
-from .._errors import LockLostError, NotAppliedError, RefusedError, ScatterError, SessionLostError
-from .._lock import Lock
+from .._errors import LockLostError, RefusedError, ScatterError, SessionLostError, UnavailableError, UnknownOutcomeError
 from .._rows import Data, milliseconds, query, to_bytes, to_text
+from .._session import Lock
 from .._steps import Op
 from . import runtime
 from .batches import MAX_STEPS, commit
-from .transport import Limits, Transport, idempotency_key
+from .transport import Attempts, Limits, Transport, idempotency_key
 
 # A session is trusted for this share of the TTL, counted from sending the last successful keep-alive.
 TRUSTED_SHARE = 0.9
@@ -40,7 +40,7 @@ class AsyncSession:
 
     @asynccontextmanager
     async def lock(self, key: Data, value: Data = "", *, timeout: float | None = None) -> AsyncIterator[Lock]:
-        """Holds a lock during the block. Raises `TimeoutError` if it is still taken after `timeout` seconds.
+        """Holds a lock during the block. Raises `TimeoutError` if it is not acquired within `timeout` seconds.
 
         The lock is not reentrant. If the client cannot tell whether it still holds the lock, it gives up the session,
         so that the lock expires.
@@ -72,28 +72,40 @@ class AsyncSession:
         while True:
             self.check()
             request = partial(self._request_lock, key, value, idempotency_key())
+            attempts, withdraw = Attempts(), partial(self._withdraw, request)
             wait_until = min(deadline, now() + MAX_LOCK_WAIT)
             # After the deadline, the time of one attempt remains to learn the outcome, from up to two servers.
             timeout = min(self._transport.timeout, deadline - wait_until + self._transport.attempt_timeout)
             try:
-                if lock := await request(Limits(timeout, timeout / 2, self._trusted_time, wait_until)):
+                if lock := await request(Limits(timeout, timeout / 2, self._trusted_time, wait_until), attempts):
                     return lock
             except runtime.INTERRUPTIONS:
-                await self._clean_up(partial(self._withdraw, request), is_interrupted=True)
+                if attempts.may_have_applied():
+                    await self._clean_up(withdraw, is_interrupted=True)
                 raise
             except BaseException as error:
                 if isinstance(error, ScatterError):
                     self.check()
-                if not isinstance(error, NotAppliedError):
+                if isinstance(error, UnavailableError | UnknownOutcomeError) and timeout < self._transport.timeout:
+                    # The caller's deadline has cut the retries short, which must not cost the session.
+                    if attempts.may_have_applied():
+                        limits = Limits(self._transport.timeout, self._transport.attempt_timeout, self._trusted_time)
+                        self._transport.scheduler.spawn("scatter-clean-up", partial(self._or_give_up, withdraw, limits))
+                    raise TimeoutError(f"the lock {key!r} was not acquired in time: {error}") from error
+                if attempts.may_have_applied():
                     self._give_up(f"the request for the lock {key!r} has an unknown outcome")
                 raise
             if now() >= deadline:
                 raise TimeoutError(f"the lock {key!r} is taken")
 
-    async def _request_lock(self, key: str, value: bytes, identity: dict[str, str], limits: Limits) -> Lock | None:
+    async def _request_lock(
+        self, key: str, value: bytes, identity: dict[str, str], limits: Limits, attempts: Attempts | None = None
+    ) -> Lock | None:
         path, headers = "/v1/kv/?" + query(key=key, session=self.id), identity | {"If-None-Match": "*"}
         try:
-            reply = await self._transport.call("PUT", path, value, headers=headers, is_write=True, limits=limits)
+            reply = await self._transport.call(
+                "PUT", path, value, headers=headers, is_write=True, limits=limits, attempts=attempts
+            )
         except RefusedError as error:
             if error.kind == "condition-failed":
                 return None
@@ -103,7 +115,7 @@ class AsyncSession:
         return Lock(key, reply.version())
 
     async def _withdraw(self, request: Callable[[Limits], Awaitable[Lock | None]], limits: Limits) -> None:
-        """Repeats an interrupted request without its wait, and releases the lock if the request has won.
+        """Repeats an abandoned request without its wait, and releases the lock if the request has won.
 
         Both copies have one idempotency key and thus one outcome, even if the first copy arrives last.
         """
@@ -120,20 +132,25 @@ class AsyncSession:
     async def _clean_up(
         self, work: Callable[[Limits], Awaitable[bool | None]], is_interrupted: bool, timeout: float | None = None
     ) -> bool | None:
-        """Runs a release within the trusted time. If it fails, the session expires with all its locks."""
+        """Runs a release within the trusted time."""
 
         async def run(timeout: float) -> bool | None:
             deadline = now() + timeout
-            try:
-                return await work(Limits(timeout, max(MIN_CLEANUP_TIME, timeout / 2), lambda: deadline - now()))
-            except BaseException as error:
-                self._give_up(f"a lock could not be released: {error!r}")
-                if not isinstance(error, Exception):
-                    raise
-                return None
+            limits = Limits(timeout, max(MIN_CLEANUP_TIME, timeout / 2), lambda: deadline - now())
+            return await self._or_give_up(work, limits)
 
         timeout = max(MIN_CLEANUP_TIME, self._trusted_time() if timeout is None else timeout)
         return await self._transport.scheduler.clean_up(run, min(timeout, self._transport.timeout), is_interrupted)
+
+    async def _or_give_up(self, work: Callable[[Limits], Awaitable[bool | None]], limits: Limits) -> bool | None:
+        """Runs a release. If it fails, the session expires with all its locks."""
+        try:
+            return await work(limits)
+        except BaseException as error:
+            self._give_up(f"a lock could not be released: {error!r}")
+            if not isinstance(error, Exception):
+                raise
+            return None
 
     def _trusted_time(self) -> float:
         """Returns the time for which the session is certain to last. Once that is 0, the session stays lost."""
@@ -147,9 +164,9 @@ class AsyncSession:
 
     async def _renew(self) -> None:
         sent = now()
-        # Short attempts leave time to replace a server that hangs.
+        # Short attempts leave time to replace a server that hangs or is busy.
         limits = Limits(self._trusted_time(), self._ttl / 5, self._trusted_time)
-        await self._transport.call("PUT", self._path, limits=limits)
+        await self._transport.call("PUT", self._path, limits=limits, attempts=Attempts(max_refusals=1))
         self._renewed = sent
 
     async def _verify_locks(self) -> None:

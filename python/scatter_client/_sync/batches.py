@@ -11,7 +11,7 @@ from .._replies import Reply
 from .._rows import Json, query, to_base64
 from .._steps import If, Op, Result
 from . import runtime
-from .transport import Limits, Transport, idempotency_key
+from .transport import Attempts, Limits, Transport, idempotency_key
 
 # The server's limit for the conditions and operations of one request.
 MAX_STEPS = 1000
@@ -47,11 +47,11 @@ def _has_progress(reply: Reply) -> bool:
 
 
 def delete_prefix(transport: Transport, prefix: bytes) -> int:
-    deleted, cursor = 0, None
+    deleted, cursor, is_in_doubt = 0, None, False
     while True:
-        path = "/v1/kv?" + query(prefix=prefix, cursor=cursor)
+        path, attempts = "/v1/kv?" + query(prefix=prefix, cursor=cursor), Attempts()
         try:
-            reply = transport.call("DELETE", path, is_write=True, accept=_has_progress)
+            reply = transport.call("DELETE", path, is_write=True, attempts=attempts, accept=_has_progress)
         except NotAppliedError as error:
             if deleted:
                 raise UnknownOutcomeError(f"the prefix delete stopped after {deleted} keys: {error}") from error
@@ -61,6 +61,10 @@ def delete_prefix(transport: Transport, prefix: bytes) -> int:
             deleted, cursor = deleted + int(progress["deleted"]), progress.get("cursor")
         except (ValueError, KeyError, TypeError) as error:
             raise UnknownOutcomeError("the reply is incomplete or not from Scatter") from error
+        # The request takes no idempotency key, so a successful retry does not stop an earlier attempt.
+        is_in_doubt |= attempts.is_in_doubt or progress.get("outcome") == "unknown"
         if reply.is_success():
+            if is_in_doubt:
+                raise UnknownOutcomeError("the keys are deleted, but a delayed attempt may still delete newer ones")
             return deleted
         runtime.sleep(min(reply.retry_after(), transport.timeout))

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Self, TypeVar
 
 from .._errors import ConditionFailedError, RefusedError
-from .._events import Event
 from .._mirror import Mirror
 from .._rows import Data, Entry, query, to_bytes, to_entry, to_keys, to_text, to_ttl
 from .._servers import default_token, parse_servers
 from .._steps import If, Op, Owner, Result
+from .._watch import Event
 from .batches import commit, delete_prefix, read
 from .session import Session, open_session
 from .transaction import Transaction, transact
@@ -93,10 +93,10 @@ class Client:
         return bool(result.results[0]["deleted"])
 
     def delete_prefix(self, prefix: Data) -> int:
-        """Deletes the keys of a prefix that contains a slash, page by page. Returns how many are known to be deleted.
+        """Deletes the keys of a prefix that contains a slash, page by page. Returns their number.
 
-        The call is not atomic, and a retry can delete keys that were written meanwhile. The timeout restarts after
-        each reply that reports progress. If the call stops halfway, it raises `UnknownOutcomeError`.
+        The call is not atomic. The timeout restarts after each reply that reports progress. `UnknownOutcomeError` means
+        that the call stopped halfway, or that a lost attempt may still delete keys.
         """
         return delete_prefix(self._transport, to_bytes(prefix))
 

@@ -20,6 +20,7 @@ import h11
 
 from .._clock import CHECK_INTERVAL, AbandonedError, TimeLeft, now
 from .._replies import Reply
+from .._resolver import Lookup
 from .._servers import Server
 from . import runtime
 
@@ -32,12 +33,13 @@ WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 class Connection:
     """Carries one request at a time. A failure raises `OSError`."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, lookup: Lookup) -> None:
         self._socket: socket.socket | None = None
         self._process = os.getpid()
         # Keeps `interrupt` from using a file descriptor that has been closed and reused.
         self._closing = threading.RLock()
         self._http = h11.Connection(h11.CLIENT, MAX_HEAD_BYTES)
+        self._lookup = lookup
         self._addresses: list[tuple[Any, ...]] = []
         self.server, self.is_established, self.last_active = server, False, now()
 
@@ -130,7 +132,7 @@ class Connection:
 
     def _establish(self, time_left: TimeLeft) -> None:
         if not self._addresses:
-            self._addresses = list(runtime.resolve(self.server.host, self.server.port, self._timeout))
+            self._addresses = self._resolve(time_left)
         # A TLS socket is already connected, and its handshake continues.
         while not isinstance(self._socket, ssl.SSLSocket):
             try:
@@ -147,6 +149,15 @@ class Connection:
                 self._socket = tls.wrap_socket(self._stream, server_hostname=host, do_handshake_on_connect=False)
             self._when_ready(self._socket.do_handshake, self._timeout, time_left)
         self.is_established = True
+
+    def _resolve(self, time_left: TimeLeft) -> list[tuple[Any, ...]]:
+        while (outcome := self._lookup.outcome) is None:
+            # Polling adds at most a quarter to the time of the lookup.
+            interval = max(0.001, (now() - self.last_active) / 4)
+            runtime.sleep(min(interval, self._next_wait("the name server", self._timeout, time_left)))
+        if isinstance(outcome, OSError):
+            raise ConnectionError(f"the lookup failed: {outcome}")
+        return list(outcome)
 
     def _connect(self) -> None:
         if self._socket is None:
@@ -184,9 +195,12 @@ class Connection:
             except WOULD_BLOCK as error:
                 if isinstance(error, ssl.SSLError):
                     to_write = isinstance(error, ssl.SSLWantWriteError)
-            allowed, wanted = self.last_active + timeout - now(), time_left()
-            if allowed <= 0:
-                raise TimeoutError(f"the server was silent for {timeout:.3g} s")
-            if wanted <= 0:
-                raise AbandonedError("the server has not replied")
-            runtime.wait_for_socket(self._stream, to_write, min(allowed, wanted, CHECK_INTERVAL))
+            runtime.wait_for_socket(self._stream, to_write, self._next_wait("the server", timeout, time_left))
+
+    def _next_wait(self, peer: str, timeout: float, time_left: TimeLeft) -> float:
+        allowed, wanted = self.last_active + timeout - now(), time_left()
+        if allowed <= 0:
+            raise TimeoutError(f"{peer} was silent for {timeout:.3g} s")
+        if wanted <= 0:
+            raise AbandonedError(f"{peer} has not replied")
+        return min(allowed, wanted, CHECK_INTERVAL)

@@ -7,6 +7,7 @@ from collections import deque
 from contextlib import suppress
 
 from .._clock import now
+from .._resolver import Resolver
 from .._servers import Server
 from .connection import Connection
 
@@ -19,7 +20,7 @@ class Pool:
     """Uses only atomic operations of a deque, because a lock could deadlock with a finalizer, a signal or a fork."""
 
     def __init__(self, server: Server) -> None:
-        self._server, self._is_closed = server, False
+        self._server, self._resolver, self._is_closed = server, Resolver(server), False
         self._idle: deque[Connection] = deque()
 
     def take(self) -> Connection:
@@ -30,7 +31,10 @@ class Pool:
                 if not connection.is_inherited() and connection.is_quiet():
                     return connection
                 connection.close()
-        return Connection(self._server)
+        return self.open()
+
+    def open(self) -> Connection:
+        return Connection(self._server, self._resolver.look_up())
 
     def give_back(self, connection: Connection) -> None:
         if len(self._idle) < MAX_IDLE_CONNECTIONS and connection.recycle():

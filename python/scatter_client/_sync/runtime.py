@@ -4,18 +4,25 @@ import selectors
 import socket
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from .._clock import MAX_CLEANUP_WAIT
 
 T = TypeVar("T")
 
-Event = threading.Event
 Mutex = threading.Lock
 INTERRUPTIONS = (KeyboardInterrupt,)
 CANCELLATIONS: tuple[type[BaseException], ...] = ()
+
+
+class Event(threading.Event):
+    """An event with a reentrant lock, because a finalizer or a signal handler may set it inside `wait`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._cond = threading.Condition(threading.RLock())
 
 
 def sleep(seconds: float) -> None:
@@ -34,17 +41,12 @@ def wait_for_socket(stream: socket.socket, to_write: bool, timeout: float) -> No
         selector.select(timeout)
 
 
-def resolve(host: str, port: int, _timeout: float) -> Sequence[tuple[Any, ...]]:
-    """Looks up a name within the system resolver's own timeout."""
-    return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-
-
 class Scheduler:
-    def request_slot(self) -> AbstractContextManager[None]:
+    def request_slot(self, _timeout: float) -> AbstractContextManager[bool]:
         """The program's threads already limit the concurrent requests."""
-        return nullcontext()
+        return nullcontext(True)
 
-    def spawn(self, name: str, work: Callable[[], None]) -> Callable[[], object]:
+    def spawn(self, name: str, work: Callable[[], object]) -> Callable[[], object]:
         """Starts background work. A thread cannot be cancelled, so the returned function has no effect."""
         threading.Thread(target=work, name=name, daemon=True).start()
         return lambda: None

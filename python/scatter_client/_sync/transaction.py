@@ -15,6 +15,8 @@ from .batches import commit, read
 from .transport import Transport
 
 T = TypeVar("T")
+# Checking all earlier reads with every read would have a quadratic cost.
+MAX_CHECKED_READS = 8
 
 
 class _State(NamedTuple):
@@ -34,8 +36,8 @@ class _State(NamedTuple):
 class Transaction:
     """The reads and the buffered writes of one run of a function. See `Client.transact`.
 
-    All reads show one moment, because each request also checks the earlier reads. If one of those has changed, the read
-    raises `ConflictError`, and the function runs again.
+    The first eight reads show one moment, because each also checks the earlier ones. After that, a check follows
+    whenever the number of reads has doubled. A failed check raises `ConflictError`, and the function runs again.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -44,6 +46,7 @@ class Transaction:
         self._unchanged: list[If] = []
         # None stands for a put that keeps the expiry. Its TTL is computed at the commit.
         self._writes: dict[bytes, Op | None] = {}
+        self._reads, self._is_consistent = 0, True
         self._reading = runtime.Mutex()
         self._has_ended = self._has_conflict = False
 
@@ -82,15 +85,20 @@ class Transaction:
         self._write(to_bytes(key), _State(None, None, now()), Op.delete(key))
 
     def _read(self, keys: list[bytes]) -> list[_State]:
-        # Concurrent reads take turns, so that each checks all earlier ones.
+        # Concurrent reads take turns, so that a check covers all earlier ones.
         with self._reading:
             self._check_open()
-            if missing := [key for key in dict.fromkeys(keys) if key not in self._states]:
+            self._reads += 1
+            must_check = self._reads <= MAX_CHECKED_READS or self._reads.bit_count() == 1
+            missing = [key for key in dict.fromkeys(keys) if key not in self._states]
+            # Cached reads count too, because inconsistent values can send the function into an endless loop.
+            if missing or (must_check and not self._is_consistent):
                 try:
-                    rows = read(self._transport, missing, self._unchanged)
+                    rows = read(self._transport, missing, self._unchanged if must_check else [])
                 except ConflictError:
                     self._has_conflict = True
                     raise
+                self._is_consistent = must_check
                 for key, row in zip(missing, rows, strict=True):
                     self._states.setdefault(key, _State(to_entry(row).value if row else None, to_ttl(row), now()))
                     self._unchanged.append(If.version(key, row["version"]) if row else If.absent(key))
@@ -115,7 +123,7 @@ def transact(transport: Transport, function: Callable[[Transaction], T], when: l
             finally:
                 txn._has_ended = True
         except Exception as error:
-            # An outdated read can contradict what the function has read elsewhere, such as in a scan.
+            # Values from different moments can cause an exception that no real state would cause.
             if not txn._has_conflict and (
                 isinstance(error, ScatterError) or commit(transport, [], txn._unchanged)
             ):

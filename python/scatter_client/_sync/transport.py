@@ -18,6 +18,7 @@ from .._replies import Failure, Reply
 from .._rows import milliseconds
 from .._servers import Server
 from . import runtime
+from .connection import Connection
 from .pool import Pool
 
 # Servers remember an idempotency key for ten minutes. The other half allows for lock waits and delayed requests.
@@ -47,13 +48,21 @@ class Limits:
 
 @dataclass
 class Attempts:
-    """The failed attempts of one request."""
+    """The attempts of one request."""
 
     failures: int = 0
     refusals: int = 0
     untrusted: set[Server] = field(default_factory=set)
     # The server that only this request uses, because the client's server is busy.
     detour: Server | None = None
+    max_refusals: int = MAX_REFUSALS
+    # Whether a failed attempt may have been applied.
+    is_in_doubt: bool = False
+    # The connection of the latest attempt, unless that has failed.
+    current: Connection | None = None
+
+    def may_have_applied(self) -> bool:
+        return self.is_in_doubt or (self.current is not None and self.current.is_established)
 
 
 def idempotency_key() -> dict[str, str]:
@@ -76,7 +85,7 @@ class Transport:
         self.servers, self.server = servers, servers[0]
         self.token, self.timeout, self.attempt_timeout = token, timeout, attempt_timeout
         self.scheduler = runtime.Scheduler()
-        self._pools = {server: Pool(server) for server in servers}
+        self.pools = {server: Pool(server) for server in servers}
         self._dependants: WeakValueDictionary[int, Dependant] = WeakValueDictionary()
         self._is_closed = False
 
@@ -90,7 +99,7 @@ class Transport:
         for reference in self._dependants.valuerefs():
             if dependant := reference():
                 dependant._on_client_closed()
-        for pool in self._pools.values():
+        for pool in self.pools.values():
             pool.close()
         self.scheduler.close()
 
@@ -108,7 +117,7 @@ class Transport:
         successor = self.servers[(self.servers.index(server) + 1) % len(self.servers)]
         if failure.is_backpressure():
             attempts.refusals += 1
-            if attempts.refusals % MAX_REFUSALS == 0:
+            if attempts.refusals % attempts.max_refusals == 0:
                 attempts.detour = successor
         elif self.server == server:
             self.server, attempts.detour = successor, None
@@ -128,6 +137,7 @@ class Transport:
         headers: dict[str, str] | None = None,
         is_write: bool = False,
         limits: Limits | None = None,
+        attempts: Attempts | None = None,
         accept: Callable[[Reply], bool] = Reply.is_success,
     ) -> Reply:
         """Repeats a request until it gets a reply that `accept` approves."""
@@ -135,23 +145,26 @@ class Transport:
         deadline = max(now(), limits.wait_until) + limits.timeout
         # An attempt just before the deadline would turn a clean failure into an unknown outcome.
         last_start = deadline - min(1, limits.timeout / 10)
-        attempts, is_in_doubt, cause = Attempts(), False, "no time was left"
+        attempts, cause = attempts or Attempts(), "no time was left"
         try:
             while True:
-                with self.scheduler.request_slot() if is_ordinary else nullcontext():
+                slot = self.scheduler.request_slot(last_start - now()) if is_ordinary else nullcontext(True)
+                with slot as has_slot:
                     if is_ordinary:
                         self._check_open()
                     # The token function may be slow, so the clock is read after it.
                     fields, server = (headers or {}) | self.credentials(), attempts.detour or self.server
-                    if now() >= last_start or limits.time_left() <= 0:
+                    if not has_slot or now() >= last_start or limits.time_left() <= 0:
                         break
-                    outcome = self._attempt(server, method, path, fields, body, limits, deadline)
+                    attempts.current = self.pools[server].take()
+                    outcome = self._attempt(attempts.current, method, path, fields, body, limits, deadline)
                 if isinstance(outcome, Reply):
                     if accept(outcome):
                         return outcome
                     outcome = Failure.of_reply(outcome)
                 # A later "not applied" describes only its own attempt, so it never clears the doubt.
-                is_in_doubt |= is_write and outcome.may_have_applied
+                attempts.is_in_doubt |= is_write and outcome.may_have_applied
+                attempts.current = None
                 if not isinstance(outcome.error, AbandonedError):
                     self.fail_over(server, outcome, attempts)
                 cause, retry_at = f"{server}: {outcome.error}", now() + outcome.retry_after + backoff(attempts.failures)
@@ -160,15 +173,25 @@ class Transport:
                 sleep_until(retry_at, limits.time_left)
             raise UnavailableError(f"no attempt succeeded within {limits.timeout:g} s ({cause})")
         except Exception as error:
-            if is_in_doubt and not (isinstance(error, RefusedError) and error.kind in RECORDED_ERRORS):
+            if attempts.is_in_doubt and not (isinstance(error, RefusedError) and error.kind in RECORDED_ERRORS):
                 raise UnknownOutcomeError(f"the write may have been applied: {error}") from error
             raise
 
     def _attempt(
-        self, server: Server, method: str, path: str, headers: dict[str, str], body: bytes, limits: Limits, end: float
+        self,
+        connection: Connection,
+        method: str,
+        path: str,
+        headers: dict[str, str],
+        body: bytes,
+        limits: Limits,
+        end: float,
     ) -> Reply | Failure:
         timeout = max(0.001, min(self.attempt_timeout, limits.attempt_timeout, end - now()))
-        wait, preferred = max(0, limits.wait_until - now()), self.server
+        wait, server, preferred = max(0, limits.wait_until - now()), connection.server, self.server
+        if server != preferred:
+            # No other request would notice that this server hangs.
+            wait = min(wait, timeout)
         if wait:
             # `Request-Timeout` would have to include the wait, which can exceed the server's maximum timeout.
             path += f"&wait={milliseconds(wait)}ms"
@@ -179,14 +202,13 @@ class Transport:
             # A long poll cannot tell that its server hangs, so it follows the other requests.
             return 0 if wait and self.server not in (preferred, server) else limits.time_left()
 
-        connection = self._pools[server].take()
         try:
             connection.begin(method, path, headers, body, timeout, wait + timeout)
             return connection.read_reply(time_left)
         except (OSError, AbandonedError) as error:
             return Failure(error, may_have_applied=connection.is_established)
         finally:
-            self._pools[server].give_back(connection)
+            self.pools[server].give_back(connection)
 
     def _check_open(self) -> None:
         if self._is_closed:

@@ -11,8 +11,8 @@ from collections.abc import Generator, Callable
 from typing import Any, Self, TypeVar, cast
 
 from .._clock import AbandonedError, TimeLeft, backoff, deadline_after, now
-from .._events import Event, EventParser, Kind, to_change
 from .._replies import Failure
+from .._watch import Event, EventParser, Kind, to_change
 from . import runtime
 from .connection import Connection
 from .transport import Attempts, Transport, sleep_until
@@ -39,16 +39,17 @@ class Watch(Generator[T, None, None]):
         self._path = f"/v1/watch?from=state&{keys}".rstrip("&")
         self._connection: Connection | None = None
         self._parser, self._attempts = EventParser(), Attempts()
-        self._retry_at = self._confirmed_at = -math.inf
-        self._is_closed = self._is_live = self._has_backlog = False
+        self._retry_at = self._confirmed_at = self._drained_at = -math.inf
+        self._is_closed = self._is_live = False
         # The holder of this lock owns the connection. Nobody waits for it.
         self._reading = threading.Lock()
         transport.register(self)
 
     @property
     def stale(self) -> bool:
-        """False while the watch is connected, has caught up, and has read a confirmation within the last 15 s."""
-        return self._is_closed or not self._is_live or self._has_backlog or self._is_overdue()
+        """False while the watch is live, and has read a confirmation and all its input within the last 15 s."""
+        age = now() - min(self._confirmed_at, self._drained_at)
+        return self._is_closed or not self._is_live or age > MAX_CONFIRMATION_AGE
 
     def next(self, timeout: float | None = None) -> T | None:
         """Returns the next item, or None if the watch is closed.
@@ -59,7 +60,7 @@ class Watch(Generator[T, None, None]):
 
         def time_left() -> float:
             # The reader is about to wait, so it has read all that has arrived.
-            self._has_backlog = False
+            self._drained_at = now()
             return 0 if self._is_closed else deadline - now()
 
         if not self._reading.acquire(blocking=False):
@@ -67,7 +68,6 @@ class Watch(Generator[T, None, None]):
                 return None
             raise ValueError("the watch already has a reader")
         try:
-            self._has_backlog |= self._is_live and self._is_overdue()
             while not self._is_closed:
                 if (event := self._advance(time_left)) and (item := self._convert(event)) is not None:
                     return item
@@ -115,9 +115,6 @@ class Watch(Generator[T, None, None]):
     def _on_client_closed(self) -> None:
         self.close()
 
-    def _is_overdue(self) -> bool:
-        return now() - self._confirmed_at > MAX_CONFIRMATION_AGE
-
     def _advance(self, time_left: TimeLeft) -> Event | None:
         """Returns the next event, or None after a failure that a retry can overcome."""
         if self._connection and self._connection.is_inherited():
@@ -147,9 +144,9 @@ class Watch(Generator[T, None, None]):
         if now() < self._retry_at:
             raise AbandonedError
         headers = self._transport.credentials() | ({"Last-Event-ID": self._after} if self._after else {})
-        connection = Connection(self._attempts.detour or self._transport.server)
+        connection = self._transport.pools[self._attempts.detour or self._transport.server].open()
         connection.begin("GET", self._path, headers, b"", self._transport.attempt_timeout, MAX_SILENCE)
-        self._connection = connection
+        self._connection, self._drained_at = connection, now()
         return connection
 
     def _receive(self, connection: Connection, time_left: TimeLeft) -> Event | Failure:

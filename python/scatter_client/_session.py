@@ -1,4 +1,4 @@
-"""The value that describes an acquired lock."""
+"""The lock that a session of either client returns."""
 
 from collections.abc import Callable
 from dataclasses import replace
