@@ -179,6 +179,17 @@ fn a_new_member_gets_no_state_before_its_addition() {
 }
 
 #[test]
+fn a_new_member_gets_no_state_from_before_a_possible_shrink() {
+    let (_, mut applier) = intact(&[Role::Voter, Role::Voter]);
+    for (added_in, is_sent) in [(3, false), (2, true)] {
+        let to = ReplicaName { group: GROUP, node: NodeId(3), incarnation: Incarnation(added_in) };
+        let task = ApplierTask::ReadSnapshot { group: GROUP, to, snapshot: 0, cursor: None, bytes: 1 << 20 };
+        let inputs = applier.execute(&task, Instant(1)).unwrap().inputs;
+        assert_eq!(matches!(&inputs[..], [Input::SnapshotRead { piece, .. }] if piece.snapshot != 0), is_sent);
+    }
+}
+
+#[test]
 fn a_replay_halts_at_a_put_that_a_new_member_may_have() {
     let (_, mut applier) = damaged(&[Role::Voter]);
     let applied = applier.state(GROUP).unwrap().applied;

@@ -39,9 +39,12 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Returns true if a sole member has yet to apply the entry that adds `to`.
+    /// Returns true if this replica has yet to apply the entry that adds `to`, and may be a sole member until then.
     pub(super) fn awaits_growth(&self, group: GroupId, to: ReplicaName) -> bool {
-        self.state(group).is_some_and(|it| it.has_one_member() && to.incarnation.0 > it.configuration.version.0)
+        self.state(group).is_some_and(|state| {
+            let changes = to.incarnation.0.saturating_sub(state.configuration.version.0);
+            changes > 1 || changes == 1 && state.has_one_member()
+        })
     }
 
     /// Applies the next queued entries one by one, after their batch has met a lost record. Each entry comes with a
