@@ -58,8 +58,10 @@ pub struct Nemesis {
     /// The distinct step faults injected so far.
     pub step_faults: Vec<steps::StepFault>,
     /// The nodes whose disk was rolled back.
-    /// Each comes with the groups on its restored disk.
-    rolled_back: BTreeMap<NodeId, Vec<GroupId>>,
+    /// Each comes with the `imaged` record of its restored disk.
+    rolled_back: BTreeMap<NodeId, Vec<(GroupId, usize)>>,
+    /// The groups in each host's disk image, each with the number of configurations that the image can know.
+    imaged: BTreeMap<usize, Vec<(GroupId, usize)>>,
     /// The boot nonces of the processes that run on a rolled-back disk.
     rolled_back_nonces: BTreeSet<u64>,
     /// The hosts whose bootstrap settings differ from the plan.
@@ -143,6 +145,7 @@ impl Nemesis {
             step_faults: Vec::new(),
             boots: BTreeMap::new(),
             rolled_back: BTreeMap::new(),
+            imaged: BTreeMap::new(),
             rolled_back_nonces: BTreeSet::new(),
             origins: BTreeMap::new(),
             has_slow_probes: false,

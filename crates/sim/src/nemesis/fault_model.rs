@@ -110,7 +110,8 @@ impl World {
     /// Returns true if a rolled-back node may remember a configuration whose intact voters are no majority.
     pub(crate) fn may_seem_needed(&self, node: NodeId) -> bool {
         let groups = self.nemesis.rolled_back.get(&node).into_iter().flatten();
-        let mut sets = groups.flat_map(|group| self.observer.configurations(*group)).map(|(_, known)| voters(known));
+        let known = groups.flat_map(|(group, count)| self.observer.configurations(*group).iter().take(*count));
+        let mut sets = known.map(|(_, configuration)| voters(configuration));
         sets.any(|set| set.contains(&node) && !self.has_majority_without(&set, Some(node)))
     }
 

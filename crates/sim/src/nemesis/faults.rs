@@ -162,6 +162,10 @@ impl World {
         if self.hosts[host].copy.is_none() && self.nemesis.random.permille(300) {
             let disk = &self.hosts[host].disk;
             self.hosts[host].copy = (!disk.is_damaged()).then(|| disk.copy());
+            // The image may also hold one configuration that is not yet decided.
+            let groups = self.hosts[host].copy.iter().flat_map(crate::disk::DiskCopy::groups);
+            let known = groups.map(|group| (group, self.observer.configurations(group).len() + 1)).collect();
+            self.nemesis.imaged.insert(host, known);
         }
         let down = if self.nemesis.random.permille(300) { 0 } else { self.random_duration(MILLISECOND, 4 * SECOND) };
         self.at(self.now + down, Event::Action(Action::Start(host)));
@@ -275,7 +279,7 @@ impl World {
         let missed = newest.saturating_sub(copy.node().map_or(0, |record| record.boot));
         self.hosts[host].disk = Disk::restore(&copy);
         self.observer.mark_disk_lost(node);
-        self.nemesis.rolled_back.insert(node, copy.groups().collect());
+        self.nemesis.rolled_back.insert(node, self.nemesis.imaged.remove(&host).unwrap_or_default());
         self.nemesis.replaced.push((host, node));
         self.note([21, host as u64, node.0], || format!("the disk of host {host}, node {node}, is rolled back"));
         let up = self.now + self.random_duration(MILLISECOND, SECOND);
