@@ -3,6 +3,7 @@
 import ssl
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Event, Thread
 from typing import Literal
@@ -47,6 +48,11 @@ class Handler(BaseHTTPRequestHandler):
     server: Proxy
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
+
+    def handle(self) -> None:
+        # The client may have left, or the test may have ended.
+        with suppress(OSError, RuntimeError):
+            super().handle()
 
     def delay(self) -> None:
         self.server.is_delaying.set()
