@@ -19,7 +19,7 @@ const JOB: &str = "Scatter-Priority: bulk";
 /// Makes the gateway require a token, and sends it with all requests to its HTTP port and to `other_ports`.
 fn require_token(cluster: &mut Cluster, other_ports: &[SocketAddr]) {
     let ((token, line), file) = (scatter_auth::token::generate(2), cluster.dir().join("auth.toml"));
-    let role = "role.all = { read = ['*'], write = ['*'], status = true }\nrole.look = { status = true }\n\
+    let role = "role.all = { read = ['*'], write = ['*'], status = true }\nrole.look = { metrics = true }\n\
         who.anyone = { roles = ['look'] }";
     std::fs::write(&file, format!("{role}\nwho.tenant = {{ roles = ['all'], tokens = ['{line}'] }}")).expect("a file");
     let gateway = cluster.gateway.as_mut().expect("a gateway");
