@@ -432,3 +432,15 @@ async fn follower_spells_out_its_retention() {
         assert!(log.contains(words) && log.contains("shorter than the 1 day") == warns, "{log}");
     }
 }
+
+#[tokio::test]
+async fn backlog_that_does_not_fit_is_replaced_by_a_new_chain() {
+    let setup = Setup::new().await;
+    setup.follow_once(BUCKET).await;
+    let chain = format!("t/{}", setup.chains(BUCKET, "name").await[0]);
+    setup.deliver(200, &[json!({ "key": "large", "version": 200, "value": "x".repeat(8 << 20) })]);
+    setup.inject(&format!("PUT /bucket/{chain}/00000003-"), &[S3(403, "QuotaExceeded")]);
+    setup.follow_once(BUCKET).await;
+    assert_eq!(setup.chains(BUCKET, "state").await, ["complete", "complete"]);
+    assert!(!setup.mock.lock().objects.keys().any(|name| name.contains("-part-")));
+}

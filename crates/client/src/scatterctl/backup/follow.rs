@@ -220,7 +220,7 @@ impl Task<'_> {
         print_stderr(&format!("{} {}", if is_new { "starting" } else { "continuing" }, self.store));
         let (queue, queued) = mpsc::channel(uploads::MAX_QUEUED_FILES);
         // The queued restore points are stored even after a gap.
-        let work = futures::future::try_join(self.record(last, queue).map(Ok), self.upload(queued));
+        let work = futures::future::try_join(self.record(last, queue).map(Ok), self.upload(queued, is_new));
         let (is_fatal, failure) = tokio::select! {
             result = work => match result {
                 Ok((Ok(end), ())) => return Ok(end),
@@ -306,11 +306,21 @@ impl Task<'_> {
         Ok(base)
     }
 
-    async fn upload(&self, mut queued: mpsc::Receiver<Upload>) -> Result<(), Failure> {
+    async fn upload(&self, mut queued: mpsc::Receiver<Upload>, is_new: bool) -> Result<(), Failure> {
         let Follower { remote, options, established, refusals, .. } = self.follower;
+        // The files since the last restore point.
+        let mut loose = Vec::new();
         while let Some(upload) = queued.recv().await {
-            upload.store(&self.store).await?;
+            loose.push(upload.name);
+            if let Err(failure) = upload.store(&self.store, !is_new && !self.has_point.get()).await {
+                // No follower continues from these files, and they may fill the target.
+                while let Some(name) = loose.pop()
+                    && self.store.delete(&name.to_string()).await.is_ok()
+                {}
+                return Err(failure);
+            }
             let Some(time) = upload.name.time else { continue };
+            loose.clear();
             refusals.clear();
             if !self.has_point.replace(true) {
                 established.update(|latest| latest.max(Some(self.number)));

@@ -1,7 +1,7 @@
 //! Change files on their way to the target. They wait in temporary files, so that an outage costs no memory.
 
 use super::gap;
-use super::refusals::Refusals;
+use super::refusals::{Refusals, is_permanent};
 use crate::backoff::Backoff;
 use crate::backup::change_file::Name;
 use crate::backup::store::Store;
@@ -28,13 +28,17 @@ impl Upload {
     }
 
     /// Retries until the file is durable in `chain`. A temporary error means that a new chain can help.
-    pub(super) async fn store(&self, chain: &Store) -> Result<(), Failure> {
+    pub(super) async fn store(&self, chain: &Store, is_backlog: bool) -> Result<(), Failure> {
         let (mut backoff, refusals) = (Backoff::default(), Refusals::default());
         loop {
             let mut content = vec![0; self.bytes];
             self.file.read_exact_at(&mut content, 0).map_err(temporary_error)?;
             let Err(failure) = chain.put(&self.name.to_string(), content).await else { return Ok(()) };
             if matches!(chain, Store::Folder(dir) if dir.try_exists().is_ok_and(|exists| !exists)) {
+                return Err(gap(failure.text));
+            }
+            // The changes that were missed since the last run can need more space than a full backup.
+            if is_backlog && is_permanent(&failure) {
                 return Err(gap(failure.text));
             }
             if refusals.is_final(&failure) {
@@ -54,7 +58,8 @@ mod tests {
     async fn upload_ends_with_the_cause_of_a_lasting_refusal() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let (upload, chain) = (Upload::new((Name::default(), vec![1])).unwrap(), Store::Folder(file.path().into()));
-        let failure = tokio::time::timeout(Duration::from_secs(120), upload.store(&chain)).await.unwrap().unwrap_err();
+        let failure =
+            tokio::time::timeout(Duration::from_secs(120), upload.store(&chain, false)).await.unwrap().unwrap_err();
         assert!(!failure.is_temporary() && failure.text.contains("Not a directory"), "{failure:?}");
     }
 }
