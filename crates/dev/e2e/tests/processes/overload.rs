@@ -192,8 +192,7 @@ fn locks_are_released_and_sessions_ended_while_their_user_has_used_its_share() {
         in_flight() == SHARE
     });
     assert!(consul.expect(429, "PUT kv/e", "").text().contains("[limiter: user_share]"));
-    let txn =
-        json!({ "if": [{ "key": "d", "version": second.to_string() }], "then": [{ "op": "delete", "key": "d" }] });
+    let txn = json!({ "if": [{ "key": "d", "version": second }], "then": [{ "op": "delete", "key": "d" }] });
     let unlock = crate::consul::txn([json!({ "Verb": "unlock", "Key": "b", "Session": holder })]);
     let releases = [
         consul.send(&format!("PUT kv/a?release={holder}"), ""),
