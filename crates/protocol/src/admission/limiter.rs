@@ -2,7 +2,7 @@
 
 macro_rules! limiters {
     ($(#[doc = $doc:literal] $variant:ident = $name:literal,)*) => {
-        /// A limit that can refuse a request. Error messages and `scatter_refusals_total` name it.
+        /// A limit that can refuse a request. Error messages and `scatter_limited_total` name it.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum Limiter {
             $(#[doc = $doc] $variant,)*
