@@ -59,6 +59,19 @@ def test_held_ends_with_the_block_or_the_trust(client: Client, package: str, mon
     assert seen == [True, False, True, False, False]
 
 
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+def test_held_warns_only_where_it_drops_a_condition(client: Client) -> None:
+    with client.session(1000) as session, session.lock("locks/a") as lock:
+        with pytest.raises(RuntimeWarning, match="drop a condition"):
+            client.put("a", "", when=[lock.held and If.absent("a")])
+        with pytest.raises(RuntimeWarning, match="drop a condition"):
+            client.put("a", "", when=[lock.held or If.absent("a")])
+        seen: list[bool] = []
+        while lock.held and not seen:
+            seen += [bool(lock.held) and not seen, not lock.held]
+        assert seen == [True, False]
+
+
 @pytest.mark.usefixtures("quick_keep_alives")
 def test_held_notices_a_replaced_key(client: Client) -> None:
     with client.session(TIMEOUT) as session, session.lock("locks/kept") as kept:
