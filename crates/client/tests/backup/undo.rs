@@ -50,6 +50,7 @@ async fn key_that_was_deleted_again_after_the_period_stays_deleted() {
     setup.follow_once("t").await;
     setup.take_data();
     setup.expect(4, &format!("backup undo t --from {from} --to {to}"), "skip    users/1").await;
+    setup.expect(2, &format!("backup undo t --from {from} --to latest"), "unfinished undo").await;
 }
 
 #[tokio::test]
@@ -67,6 +68,7 @@ async fn interrupted_undo_continues_only_with_absolute_times() {
     }
     let later = setup.follow_once("t").await;
     setup.take_data();
+    finish(run(&format!("{period} --prefix other/")), Some(0), "restored 0 keys").await;
     finish(run(&format!("--from {from} --to latest --prefix users/")), Some(2), &period).await;
     finish(run(&period), Some(0), "restored 1 key").await;
     setup.take_data();

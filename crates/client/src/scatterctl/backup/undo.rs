@@ -80,7 +80,10 @@ pub(super) async fn undo(remote: &Remote, output: &Output, options: Undo) -> Res
     let result = signals.guard(job.run(&plan)).await;
     match &result {
         _ if options.dry_run => {}
-        Ok(counts) => history.finish(counts[Action::Doubt as usize] == 0, job.has_written.get()).await,
+        Ok(counts) => {
+            let left = counts[Action::Skip as usize] + counts[Action::Doubt as usize];
+            history.finish(left == 0, job.has_written.get()).await;
+        }
         Err(failure) if failure.exit == Exit::Denied && !job.has_written.get() => history.forget().await,
         Err(_) => {}
     }

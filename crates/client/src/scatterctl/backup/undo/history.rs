@@ -22,13 +22,20 @@ struct Run {
     to_ms: u64,
     /// No write of the run is later.
     end_ms: u64,
-    /// False if the run was interrupted, or has left keys in doubt.
+    /// False if the run was interrupted, or has left keys that are in doubt or skipped.
     is_complete: bool,
 }
 
 impl Run {
     fn shares_keys(&self, other: &Self) -> bool {
         self.prefixes.iter().any(|ours| other.prefixes.iter().any(|it| it.starts_with(ours) || ours.starts_with(it)))
+    }
+
+    /// Returns true if this run includes all keys and the whole period of the other.
+    fn covers(&self, other: &Self) -> bool {
+        self.from_ms <= other.from_ms
+            && self.to_ms >= other.to_ms
+            && other.prefixes.iter().all(|it| self.prefixes.iter().any(|ours| it.starts_with(ours)))
     }
 }
 
@@ -78,12 +85,12 @@ impl History {
         self.checkpoint.save(&runs).await;
     }
 
-    /// Records that the run has visited all keys. It then also settles the interrupted runs on these keys.
+    /// Records that the run has visited all keys. It then also settles the unfinished runs that it covers.
     pub(super) async fn finish(mut self, is_complete: bool, has_written: bool) {
         let (current, Moment(now_ms)) = (self.current.clone(), Moment::now());
         for run in self.earlier.iter_mut().filter(|run| run.shares_keys(&current)).chain([&mut self.current]) {
             run.end_ms = run.end_ms.min(now_ms);
-            run.is_complete |= is_complete;
+            run.is_complete |= is_complete && current.covers(run);
         }
         if has_written || !is_complete { self.save().await } else { self.forget().await }
     }
