@@ -240,6 +240,8 @@ backup:
     class: ""
     # Name of an existing PersistentVolumeClaim to use instead.
     existingClaim: ""
+    # Whether several hosts can mount the existing claim. The pods then need not run on the follower's host.
+    readWriteMany: false
   # The follower and each restore job can have a volume for their temporary files. It is deleted with the pod.
   scratch:
     # Size of the volume: three times a chain's size, and at least 4Gi. If empty, the pods use an `emptyDir`.

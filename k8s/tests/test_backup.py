@@ -117,10 +117,11 @@ def test_one_switch_runs_the_follower() -> None:
         assert same_host["labelSelector"] == policy
 
 
-def test_a_lost_host_does_not_block_an_existing_claim() -> None:
-    values = enabled(follow={"enabled": True}, volume={"existingClaim": "shared"})
+@pytest.mark.parametrize(("many", "rule"), [(True, "preferred"), (False, "required")])
+def test_a_lost_host_does_not_block_a_shared_claim(many: bool, rule: str) -> None:
+    values = enabled(follow={"enabled": True}, volume={"existingClaim": "backups", "readWriteMany": many})
     for spec in (only(objects(values), "Deployment", "backup")["spec"]["template"]["spec"], *pods(values)):
-        assert list(spec["affinity"]["podAffinity"]) == ["preferredDuringSchedulingIgnoredDuringExecution"]
+        assert list(spec["affinity"]["podAffinity"]) == [f"{rule}DuringSchedulingIgnoredDuringExecution"]
 
 
 def test_the_follower_and_restores_can_have_a_scratch_volume() -> None:
@@ -152,6 +153,7 @@ def test_suspend_stops_the_follower_and_its_recording_rule(replicas: int) -> Non
     ("values", "error"),
     [
         (enabled(keep=-1), "keep"),
+        (enabled(volume={"readWriteMany": True}), "needs backup.volume.existingClaim"),
         (enabled(scratch={"size": "large"}), "size"),
         (enabled(scratch={"class": "fast"}), "needs backup.scratch.size"),
         (enabled(follow={"keepFor": "7"}), "keepFor"),

@@ -35,10 +35,12 @@ def parse_servers(urls: str | Sequence[str] | None, authority: str | Path | ssl.
         urls = urls.split(",")
     if not urls:
         raise ValueError("the list of servers is empty")
+    # The variable does not choose the scheme, because it may be meant for other servers.
+    scheme = "https" if authority else "http"
     authority = authority or os.environ.get("SCATTER_AUTHORITY") or None
     # Loading the system's CAs is slow.
     tls = _tls_context(authority) if authority or any("https://" in url.lower() for url in urls) else None
-    return list(dict.fromkeys(_parse(url.strip(), "https" if authority else "http", tls) for url in urls))
+    return list(dict.fromkeys(_parse(url.strip(), scheme, tls) for url in urls))
 
 
 def _tls_context(authority: str | Path | ssl.SSLContext | None) -> ssl.SSLContext:

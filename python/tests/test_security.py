@@ -8,6 +8,7 @@ import pytest
 from blocking import Connect
 from proxy import Proxy
 from scatter_client import Client, RefusedError, UnavailableError
+from scatter_client._servers import parse_servers
 from secure_cluster import SecureCluster
 
 
@@ -23,6 +24,11 @@ def test_an_authority_is_needed_and_implies_https(
         next(connect(token=token).watch("app/"))
     client = connect(f"localhost:{cluster.gateway_port}", token=token, authority=cluster.file("authority.pem"))
     assert client.add("app/a") == 1
+
+
+def test_the_authority_variable_keeps_the_scheme(cluster: SecureCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SCATTER_AUTHORITY", cluster.file("authority.pem"))
+    assert [str(server) for server in parse_servers("localhost:1", None)] == ["http://localhost:1"]
 
 
 def test_a_certificate_must_name_its_host(proxy: Proxy, connect: Connect) -> None:

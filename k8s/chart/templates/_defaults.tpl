@@ -111,6 +111,7 @@ backup:
     size: 50Gi
     class: ''
     existingClaim: ''
+    readWriteMany: false
   scratch:
     size: ''
     class: ''

@@ -8,6 +8,9 @@
 {{- if not .Values.gateway.enabled }}{{ fail "backups need gateway.enabled: they are read through the gateways" }}{{ end -}}
 {{- with .Values.backup -}}
 {{- if and .scratch.class (not .scratch.size) }}{{ fail "backup.scratch.class needs backup.scratch.size" }}{{ end -}}
+{{- if and .volume.readWriteMany (not .volume.existingClaim) -}}
+{{- fail "backup.volume.readWriteMany needs backup.volume.existingClaim" -}}
+{{- end -}}
 {{- if and .s3.url .volume.existingClaim }}{{ fail "set either backup.s3.url or backup.volume.existingClaim, not both" }}{{ end -}}
 {{- if and (not .s3.url) (or .s3.secret .s3.endpoint .s3.region) }}{{ fail "backup.s3.url is missing, but other backup.s3 values are set" }}{{ end -}}
 {{- end -}}
@@ -143,8 +146,8 @@ spec:
 {{- $pods := dict "matchLabels" (fromYaml (include "scatter.selector" (list $ "backup"))) -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $pods -}}
 {{- $rule := dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term) -}}
-{{- if $backup.volume.existingClaim -}}
-{{- /* Such a claim may serve several hosts. A pod on a lost host still counts, and would block all others. */ -}}
+{{- if $backup.volume.readWriteMany -}}
+{{- /* Such a claim serves several hosts. A pod on a lost host still counts, and would block all others. */ -}}
 {{- $rule = dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term)) -}}
 {{- end -}}
 {{- $_ := merge $spec (dict "affinity" (dict "podAffinity" $rule)) -}}

@@ -31,7 +31,7 @@ class AsyncClient:
         servers: URLs of gateways or nodes, as a list or separated by commas. The default is $SCATTER_GATEWAY.
         token: A token, or a function that returns one. The default is from $SCATTER_TOKEN_FILE or $SCATTER_TOKEN.
         authority: A PEM file of root CAs, or an SSL context. The default is $SCATTER_AUTHORITY, or the system's CAs.
-            With an authority, an address without a scheme means HTTPS.
+            With this argument, an address without a scheme means HTTPS.
         timeout: The time for one request with its retries, at most 300.
         attempt_timeout: The time after which a silent server is replaced by the next.
     """
