@@ -107,13 +107,15 @@ def test_closed_and_silent_servers(cluster: SecureCluster, connect: Connect) -> 
         with connect(address, timeout=0.2) as client, pytest.raises(UnavailableError):
             client.add("silent")
         server.listen()
-        with connect(f"{address},127.0.0.1:{cluster.gateway_port}", timeout=TIMEOUT, attempt_timeout=2) as client:
+        servers = f"{address},https://127.0.0.1:{cluster.gateway_port}"
+        with connect(servers, timeout=TIMEOUT, attempt_timeout=2) as client:
             assert client.add("silent") == 1
 
 
 def test_writes_watches_and_locks_survive_the_death_of_each_node(cluster: SecureCluster, connect: Connect) -> None:
+    nodes = [f"https://127.0.0.1:{7100 + node + cluster.offset}" for node in (1, 2, 3)]
     with (
-        connect([f"127.0.0.1:{7100 + node + cluster.offset}" for node in (1, 2, 3)], timeout=TIMEOUT) as client,
+        connect(nodes, timeout=TIMEOUT) as client,
         client.session(TIMEOUT) as session,
         session.lock("locks/survivor"),
         ThreadPoolExecutor(4) as pool,
@@ -134,7 +136,7 @@ def test_a_watch_resumes_at_another_server_with_every_missed_change(
     cluster: SecureCluster, spare: Process, connect: Connect, client: Client
 ) -> None:
     ports = [cluster.spare_ports[0], cluster.gateway_port]
-    with connect([f"127.0.0.1:{port}" for port in ports]) as watcher:
+    with connect([f"https://127.0.0.1:{port}" for port in ports]) as watcher:
         events = watcher.watch("missed/")
         assert "live" in (event.kind for event in events)
         spare.kill()

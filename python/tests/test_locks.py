@@ -136,7 +136,7 @@ def test_a_keep_alive_avoids_a_busy_server_at_once(cluster: SecureCluster, conne
 
 def test_a_wait_on_a_detour_is_short(connect: Connect, proxy: Proxy) -> None:
     proxy.plan = iter([refusal(503, "overloaded", 0)] * 2)
-    client = connect([proxy.url, f"localhost:{proxy.server_port}"], attempt_timeout=20)
+    client = connect([proxy.url, f"https://localhost:{proxy.server_port}"], attempt_timeout=20)
     with client.session(1000) as session, session.lock("locks/a"):
         assert proxy.paths[2].endswith("&wait=20000ms")
 

@@ -149,7 +149,7 @@ def test_a_slow_lookup_is_shared_and_delays_no_timeout(
 
     look_up, answer, lookups = socket.getaddrinfo, Event(), list[bool]()
     monkeypatch.setattr(socket, "getaddrinfo", slow)
-    client = connect(f"localhost:{cluster.gateway_port}", attempt_timeout=30)
+    client = connect(f"https://localhost:{cluster.gateway_port}", attempt_timeout=30)
     watches = [client.mirror("quiet/") for _ in range(3)]
     assert [poll(watch) for watch in watches] == [None] * 3
     answer.set()
