@@ -49,11 +49,13 @@ impl PolicyPlan {
         self.topology.as_ref().map(|topology| HostId((host % topology.machines) as u64))
     }
 
-    /// Counts the pairs of `hosts` that share a zone, and those that share a machine.
+    /// Counts the pairs of `hosts` that share a zone, and those that share a machine. A host appears twice if its
+    /// nodes from before and after a wipe both vote.
     fn crowding(&self, hosts: &[usize]) -> [usize; 2] {
         [self.zones, self.topology.as_ref().map_or(0, |topology| topology.machines)].map(|domains| {
-            let pairs = hosts.iter().flat_map(|one| hosts.iter().map(move |other| (one, other)));
-            pairs.filter(|(one, other)| domains > 0 && one < other && *one % domains == *other % domains).count()
+            let pairs =
+                hosts.iter().enumerate().flat_map(|(at, one)| hosts[..at].iter().map(move |other| (one, other)));
+            pairs.filter(|(one, other)| domains > 0 && *one % domains == *other % domains).count()
         })
     }
 }
