@@ -492,6 +492,18 @@ bugs! {
     CopySizeUnchecked => "copy-size-unchecked",
     /// A snapshot may use the disk space that other incoming snapshots still need.
     ConcurrentCopiesIgnored => "concurrent-copies-ignored",
+    /// A snapshot chunk goes to the store before an earlier one has arrived.
+    ChunksStoredOnArrival => "chunks-stored-on-arrival",
+    /// A snapshot's receiver sends nothing while its window shrinks, so the sender unpins the snapshot.
+    ShrinkingWindowSilent => "shrinking-window-silent",
+    /// All incoming snapshots of a node may have several chunks in flight.
+    EveryWindowWide => "every-window-wide",
+    /// A request beyond the last chunk is answered as if the snapshot were gone, which unpins the log.
+    EmptyReadEndsCopy => "empty-read-ends-copy",
+    /// A receiver requests chunks ahead from a sender that may run an older release.
+    WindowBelowLevel => "window-below-level",
+    /// Reading the last chunk unpins a snapshot, although earlier chunks may be lost.
+    LastChunkUnpinsWindow => "last-chunk-unpins-window",
     /// A replica that missed a split delays installing a snapshot until this node has the child group's data, although
     /// the child group has removed this node.
     LostChildAwaited => "lost-child-awaited",
