@@ -181,7 +181,7 @@ async fn examine(
     founders::check(nodes, statuses, notes);
     seeds::check(&health, notes);
     ring_size::check(groups, notes);
-    lifetimes::check(groups, statuses, notes);
+    lifetimes::check(&ring, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let counts = format!(

@@ -37,7 +37,9 @@ impl DeadVoters {
         }
         let before = std::mem::take(&mut self.open);
         for group in &ring.groups {
-            for node in &group.voters {
+            // A demotion is no replacement.
+            let was_voter = |node: &&String| before.contains_key(&(group.id.clone(), (*node).clone()));
+            for node in group.voters.iter().chain(group.learners.iter().filter(was_voter)) {
                 if let Some(at) = self.deaths.get(node) {
                     self.open.insert((group.id.clone(), node.clone()), *at);
                 }
@@ -76,6 +78,10 @@ mod tests {
         assert_eq!((dead_voters.replaced.len(), dead_voters.open().count()), (0, 2));
         dead_voters.observe(&Ring { problems: vec!["gap".into()], ..ring(&[("1", &["a", "b"])]) });
         assert_eq!(dead_voters.open().count(), 2, "an incomplete view changes nothing");
+        let mut demoted = ring(&[("1", &["b"]), ("2", &["a"])]);
+        demoted.groups[0].learners.push("a".to_owned());
+        dead_voters.observe(&demoted);
+        assert_eq!(dead_voters.open().count(), 2, "a demoted voter is not replaced yet");
         dead_voters.observe(&ring(&[("1", &["c", "b"]), ("2", &["a"])]));
         assert_eq!((dead_voters.replaced.len(), dead_voters.open().count()), (1, 1));
         dead_voters.observe(&ring(&[("1", &["c", "b"])]));
