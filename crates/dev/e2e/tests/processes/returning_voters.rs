@@ -17,8 +17,8 @@ fn decisions(cluster: &Cluster, node: usize, reason: &str) -> Vec<Value> {
 }
 
 #[test]
-fn two_stopped_voters_stay_while_no_node_can_replace_them() {
-    let mut cluster = Cluster::start_with(5, &SHORT_LIVED);
+fn a_held_feature_level_demotes_nobody() {
+    let mut cluster = Cluster::start_with(5, &[&SHORT_LIVED[..], &[("cluster.max_feature_level", "8")]].concat());
     put_with_retries(cluster.nodes[0].http, "a", b"1");
     let (leader, before) = (cluster.leader(), cluster.group().1);
     assert_eq!(before.len(), 5);

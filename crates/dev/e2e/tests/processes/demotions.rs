@@ -1,0 +1,167 @@
+//! With `policy.short_lived_nodes`, dead and stopping voters lose their votes but keep their data.
+
+use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
+use scatter_e2e::operator::Operator;
+use scatter_e2e::process::Process;
+use scatter_e2e::{http, wait};
+use serde_json::Value;
+use std::time::Duration;
+
+/// Only a refused connection counts as a death, and a stopping node waits as long as the test does.
+const SETTINGS: [(&str, &str); 5] = [
+    ("policy.short_lived_nodes", "true"),
+    ("gossip.suspect_for_ms", "300000"),
+    ("http.drain_ms", "60000"),
+    ("policy.leaders", "false"),
+    ("policy.migrate", "false"),
+];
+
+/// Starts a group of five that may demote, and writes a key. Node 0 leads.
+fn start(settings: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::start_with(5, &[&SETTINGS[..], settings].concat());
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
+    wait::until_true("all nodes know each other, and the feature level has risen", || {
+        cluster.nodes.iter().map(Member::status).all(|status| {
+            status["lifetimes"]["nodes"] == 4 && status["replicas"][0]["feature_level"].as_u64() >= Some(9)
+        })
+    });
+    let leader = cluster.leader();
+    cluster.nodes.swap(0, leader);
+    cluster
+}
+
+/// Returns the members with this role, as `observer` sees them.
+fn members(observer: &Member, role: &str) -> Vec<Value> {
+    let all = observer.status()["replicas"][0]["configuration"]["members"].as_array().cloned().unwrap_or_default();
+    all.iter().filter(|member| member["role"] == role).map(|member| member["node"].clone()).collect()
+}
+
+/// Waits until every running node sees exactly the running nodes as voters.
+fn wait_until_all_vote(cluster: &Cluster) {
+    let running = || cluster.nodes.iter().filter(|node| node.is_running());
+    let ids = Vec::from_iter(running().map(|node| Value::from(node.id())));
+    wait::until_true("exactly the running nodes vote", || {
+        let mut views = running().map(|node| members(node, "voter"));
+        views.all(|voters| voters.len() == ids.len() && ids.iter().all(|id| voters.contains(id)))
+    });
+}
+
+fn expect_service(node: &Member) {
+    put_with_retries(node.http, "b", b"2");
+    assert_eq!(get_with_retries(node.http, "a").as_deref(), Some(&b"1"[..]));
+}
+
+/// Returns the incarnation of each node's replica, which changes if the replica is discarded.
+fn incarnations(cluster: &Cluster) -> Vec<u64> {
+    let of = |node: &Member| node.status()["replicas"][0]["incarnation"].as_u64().expect("a replica");
+    cluster.nodes.iter().map(of).collect()
+}
+
+fn expect_nothing_discarded(cluster: &Cluster, before: &[u64]) {
+    expect_service(&cluster.nodes[0]);
+    wait_until_all_vote(cluster);
+    assert_eq!(incarnations(cluster), before);
+}
+
+/// Sends SIGTERM to all `nodes` before any of them can react, and waits for their exits.
+fn stop_together(nodes: &mut [Member]) {
+    for step in [Process::pause, Process::terminate, Process::resume] {
+        nodes.iter().map(Member::process_ref).for_each(step);
+    }
+    for node in nodes {
+        assert!(node.wait().success(), "{}", node.log_tail());
+    }
+}
+
+#[test]
+fn three_of_five_voters_die_in_turn_during_a_copy() {
+    let mut cluster = start(&[]);
+    let (spare, dir) = (cluster.push_node(&SETTINGS), cluster.dir().to_owned());
+    let disk = cluster.nodes[spare].attach_disk(&dir).expect("a slow disk");
+    cluster.nodes[spare].start();
+    cluster.wait_ready();
+    let spare_id = Value::from(cluster.nodes[spare].id());
+    // The copy cannot end until the spare node restarts.
+    disk.delay_fsyncs(Duration::from_secs(600)).expect("a delay");
+    cluster.nodes[4].kill();
+    wait::until_true("the copy starts", || members(&cluster.nodes[1], "learner").contains(&spare_id));
+    cluster.nodes[3].kill();
+    wait::until_true("both dead voters are demoted", || members(&cluster.nodes[1], "voter").len() == 3);
+    cluster.nodes[0].kill();
+    expect_service(&cluster.nodes[1]);
+    assert!(!members(&cluster.nodes[1], "voter").contains(&spare_id));
+
+    disk.delay_fsyncs(Duration::ZERO).expect("no delay");
+    cluster.nodes[spare].restart();
+    for _ in 0..2 {
+        let new = cluster.push_node(&SETTINGS);
+        cluster.nodes[new].start();
+    }
+    wait_until_all_vote(&cluster);
+    wait::until_true("the dead members are removed", || members(&cluster.nodes[1], "learner").is_empty());
+    expect_service(&cluster.nodes[spare]);
+}
+
+#[test]
+fn three_of_five_voters_stop_together() {
+    let mut cluster = start(&[]);
+    let before = incarnations(&cluster);
+    stop_together(&mut cluster.nodes[..3]);
+    expect_service(&cluster.nodes[3]);
+    cluster.nodes[..3].iter_mut().for_each(Member::start);
+    expect_nothing_discarded(&cluster, &before);
+}
+
+#[test]
+fn paused_voters_get_their_votes_back() {
+    let cluster = start(&[("gossip.suspect_for_ms", "1000")]);
+    let before = incarnations(&cluster);
+    cluster.nodes[3..].iter().map(Member::process_ref).for_each(Process::pause);
+    wait::until_true("both paused voters are demoted", || members(&cluster.nodes[0], "learner").len() == 2);
+    expect_service(&cluster.nodes[0]);
+    cluster.nodes[3..].iter().map(Member::process_ref).for_each(Process::resume);
+    expect_nothing_discarded(&cluster, &before);
+}
+
+#[test]
+fn a_rolling_restart_discards_nothing() {
+    let mut cluster = start(&[]);
+    let before = incarnations(&cluster);
+    for index in 0..5 {
+        assert!(cluster.nodes[index].terminate().success());
+        expect_service(&cluster.nodes[(index + 1) % 5]);
+        cluster.nodes[index].start();
+        cluster.wait_ready();
+    }
+    expect_nothing_discarded(&cluster, &before);
+}
+
+#[test]
+fn a_restart_of_all_nodes_discards_nothing() {
+    let mut cluster = start(&[("http.drain_ms", "5000")]);
+    let before = incarnations(&cluster);
+    stop_together(&mut cluster.nodes);
+    cluster.start_nodes();
+    expect_nothing_discarded(&cluster, &before);
+}
+
+#[test]
+fn operators_see_a_shrunken_group() {
+    let mut cluster = start(&[]);
+    cluster.nodes[3..].iter_mut().for_each(Member::kill);
+    wait_until_all_vote(&cluster);
+    let operator = Operator { admin: cluster.start_admin() };
+    for (command, code, words) in [
+        (&["doctor"][..], 1, "only 3 of 5 voters, and no node is spare"),
+        (&["ring", "--check"][..], 1, "(learner) (unreachable)"),
+        (&["ok-to-stop", "--any"][..], 4, "only 2 of its 5 copies"),
+    ] {
+        wait::until_true(words, || {
+            let run = operator.scatterctl(command);
+            run.status.code() == Some(code) && String::from_utf8_lossy(&run.stdout).contains(words)
+        });
+    }
+    wait::until_true("two copies are missing", || {
+        http::metric(operator.admin, "scatter_ring_missing_copies") == Some(2)
+    });
+}
