@@ -910,6 +910,26 @@ bugs! {
     DownSenderAwaited => "down-sender-awaited",
     /// A group forgets an expired lane without raising its evicted revision.
     LaneExpiredSilently => "lane-expired-silently",
+    /// A demotion may leave fewer than three voters.
+    DemotesBelowFloor => "demotes-below-floor",
+    /// A group demotes voters although members of an older release could lead it.
+    DemotesBelowLevel => "demotes-below-level",
+    /// Stopping voters are demoted although the voters that stay form no majority.
+    DemotesWithoutMajority => "demotes-without-majority",
+    /// A demotion waits until the running membership change has ended.
+    DemotionAwaitsCopy => "demotion-awaits-copy",
+    /// A voter that has applied a transfer's commit is demoted before the source knows the outcome.
+    WitnessDemoted => "witness-demoted",
+    /// A demotion may leave only quarantined voters.
+    LastGoodCopyDemoted => "last-good-copy-demoted",
+    /// The policies remove demoted members although their group lacks voters.
+    DemotedDiscarded => "demoted-discarded",
+    /// A rejected membership change also removes the learners that existed before it.
+    RollbackDiscardsCopy => "rollback-discards-copy",
+    /// An unsafe recovery rejects survivors that do not vote.
+    RecoveryNeedsVoter => "recovery-needs-voter",
+    /// A repair chooses its nodes without regard to the group's learners.
+    LearnerNotReused => "learner-not-reused",
 }
 
 scatter_protocol::bug_switch!();

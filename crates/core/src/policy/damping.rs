@@ -16,7 +16,7 @@ const DRAWS_PER_DAMPING: u32 = 10;
 pub enum Condition {
     /// Gossip has no information about a member's node.
     Missing(NodeId),
-    /// A voter is due for replacement.
+    /// A voter is due for replacement, or a learner is dead.
     Lost(NodeId),
     /// The group that this node leads lacks a voter.
     Incomplete(NodeId),
@@ -94,6 +94,7 @@ pub struct Damping {
     failures: u32,
     retry_at: Instant,
     repair_at: Instant,
+    demote_at: Instant,
 }
 
 impl Damping {
@@ -176,6 +177,15 @@ impl Damping {
         // A rejection is immediate, so quick retries would use up the node's budget.
         let limit = if matches!(outcome, Outcome::Rejected) { settings.retry } else { settings.replace_dead_after / 4 };
         self.repair_at = self.retry_at.min(now.after(settings.retry.min(limit)));
+    }
+
+    /// Records that a demotion has failed after `elapsed`. The pause before the next one leaves time for a repair.
+    pub(super) fn demotion_failed(&mut self, elapsed: Duration, settings: &Settings, now: Instant) {
+        self.demote_at = now.after(settings.retry.saturating_add(elapsed / 2));
+    }
+
+    pub(super) fn may_demote(&self, now: Instant) -> bool {
+        now >= self.demote_at
     }
 
     /// Returns true if a repair may start. However many operations failed, a repair waits at most [`Settings::retry`].

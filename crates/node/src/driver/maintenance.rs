@@ -92,6 +92,7 @@ impl Driver {
             // The node does not report the first phase of a shutdown, the leadership transfers, as draining. Otherwise
             // the policies would move replicas off a node that might only be restarting.
             draining: self.draining || is_failing || lacks_space || self.phase == Phase::Stopping,
+            stopping: self.stop_announced_at.is_some(),
             full,
             // The drain of a degraded node does not wait for room in its zone, which unusable replicas cannot afford.
             degraded: is_failing || lacks_space || is_slow && self.policy_runner.runner.settings.switches.leaders,
@@ -146,6 +147,9 @@ impl Driver {
         let host = LocalHost { now, node: &self.node, serving: &self.serving, gossip };
         for command in self.policy_runner.poll(&host, hints, &round_trips) {
             self.spawn_policy_command(command);
+        }
+        for group in self.policy_runner.runner.take_interruptions() {
+            self.step(Input::InterruptChange { group });
         }
     }
 

@@ -1,0 +1,76 @@
+//! Tests of the reuse, the promotion and the removal of learners.
+
+use super::fixture::Fixture;
+use crate::policy::learners::MAX_DEAD_LEARNERS;
+
+#[test]
+fn repairs_prefer_learners_and_those_with_data_first() {
+    for (nodes, expected) in
+        [("VVVVX..c..", "+8 -5"), ("VVVVX.cr..", "+8 -5"), ("VVVV...c..", "+8"), ("VVV...cr..", "+8")]
+    {
+        for seed in 0..20 {
+            let mut fixture = Fixture::short_lived(5, nodes);
+            fixture.settings.demotes = seed % 2 == 0;
+            // The learner's copy has used up its node's room.
+            (fixture.node(8).free_disk_bytes, fixture.node(8).replicas) = (1 << 30, 10_000);
+            assert_eq!(fixture.at_once(seed), expected, "{nodes}");
+        }
+    }
+}
+
+#[test]
+fn only_small_copies_run_together() {
+    for (nodes, demotes) in [("VVVxx..", true), ("VVVXX..", false)] {
+        for (bytes, copies) in [(1 << 20, 2), (1 << 30, 1)] {
+            let mut fixture = Fixture::short_lived(5, nodes);
+            (fixture.load.bytes, fixture.settings.demotes) = (bytes, demotes);
+            assert_eq!(fixture.at_once(1).matches('+').count(), copies, "{nodes}");
+        }
+    }
+}
+
+#[test]
+fn a_replacement_takes_the_place_of_the_voter_from_its_zone() {
+    let mut fixture = Fixture::short_lived(5, "VVVXX.r");
+    fixture.settings.demotes = false;
+    fixture.zones(&["a", "b", "c", "d", "e", "d", "e"]);
+    assert_eq!(fixture.at_once(1), "+7 -5");
+}
+
+#[test]
+fn a_returned_member_votes_again_in_any_zone() {
+    let mut fixture = Fixture::short_lived(5, "VVVrx..");
+    fixture.zones(&["a", "b", "c", "a", "b", "d", "e"]);
+    assert_eq!(fixture.at_once(1), "+4");
+}
+
+#[test]
+fn demoted_members_stay_until_the_group_is_complete() {
+    for (nodes, expected) in [
+        ("VVVxx", ""),
+        ("VVVxx.", "+6"),
+        ("VVXxx.", "+6"),
+        ("VVVVXx.", "+7 -5"),
+        ("VVVVSxr", ""),
+        ("VVVVVxr", "-6"),
+        ("VVVVVr", "-6"),
+    ] {
+        assert_eq!(Fixture::short_lived(5, nodes).at_once(1), expected, "{nodes}");
+    }
+}
+
+#[test]
+fn dead_learners_are_bounded_in_number_and_time() {
+    let nodes = format!("VVVx{}", "x".repeat(MAX_DEAD_LEARNERS));
+    assert_eq!(Fixture::short_lived(5, &nodes).at_once(1), "-4");
+    assert_eq!(Fixture::short_lived(5, "VVVxx").change(1), Some((vec![], vec![4, 5], "leftover_learner")));
+}
+
+#[test]
+fn a_drain_removes_a_demoted_member_but_a_shutdown_does_not() {
+    for (stopping, expected) in [(false, "-4"), (true, "")] {
+        let mut fixture = Fixture::short_lived(5, "VVVrx");
+        (fixture.node(4).draining, fixture.node(4).stopping) = (true, stopping);
+        assert_eq!(fixture.at_once(1), expected);
+    }
+}
