@@ -64,6 +64,14 @@ fn merge_retry_is_safe() {
     assert_safe(budget, 3, &[Witness::CommitsAfterAbort, Witness::LatePrepare, Witness::Tombstoned]);
 }
 
+#[test]
+fn merge_with_demotion_is_safe() {
+    let (budget, expects) = (Budget { changes: [1, 0], ..MERGE }, &[Witness::DemotedNeedsSnapshot]);
+    let report = Scenario { budget, demotes: true, expects, ..BASE }.with(None).explore(THREADS);
+    assert!(report.counterexample.is_none(), "{:#?}", report.counterexample);
+    assert_eq!(report.unseen, []);
+}
+
 /// This test skips three bugs that take too long to find by search. Separate tests replay their counterexamples. Two of
 /// the remaining bugs have long counterexamples, so this test uses depth-first search for those two.
 #[test]
