@@ -24,6 +24,11 @@ pub struct Topology {
 }
 
 impl Topology {
+    /// Returns a topology in which each host has its own machine and a large disk.
+    pub(crate) fn uniform(hosts: usize) -> Self {
+        Self { machines: hosts, disk_bytes: vec![LARGE_DISK_BYTES; hosts], misconfigured: None }
+    }
+
     pub(crate) fn draw(random: &mut Random, hosts: usize, zones: usize, data_bytes: u64) -> Self {
         let machines = if zones == 0 { 2 + random.index(hosts - 1) } else { zones * (1 + random.index(2)) };
         let disk =
@@ -84,7 +89,7 @@ impl World {
         self.hosts[host].process.iter_mut().for_each(|process| process.node.note_spare_bytes(spare));
     }
 
-    fn hosts_of(&self, nodes: &[NodeId]) -> Vec<usize> {
+    pub(crate) fn hosts_of(&self, nodes: &[NodeId]) -> Vec<usize> {
         nodes.iter().filter_map(|node| self.directory.get(node).copied()).collect()
     }
 

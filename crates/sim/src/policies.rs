@@ -181,6 +181,7 @@ impl Host for SimulatedHost<'_> {
             keys: state.estimated_keys(),
             bytes: state.estimated_bytes(),
             session_permille: applier.machine(group)?.transactions().sessions().fill_permille(),
+            replication: node.replication(group),
             busy: node.busy(group),
             neighbour_loads: node.neighbour_loads(group, self.now),
         })
@@ -249,21 +250,26 @@ impl World {
         });
         self.report_spare_bytes(host);
         self.update_gossip(host);
-        if self.policies_stopped {
+        if self.policies_stopped || self.is_stopping(host) {
             return Ok(());
         }
-        let decisions = self.with_runner(host, &rules, |runner, process, now| {
-            let hints = process.gossip.as_ref().map(|gossip| gossip.node_hints(rules.capacity)).unwrap_or_default();
+        let hints = self.hints_at(host);
+        let polled = self.with_runner(host, &rules, |runner, process, now| {
             runner.absences.observe(now, process.node.members(), &hints);
             let others = hints.iter().map(|hint| hint.node).filter(|_| rules.round_trips);
             let round_trips = round_trips(process.node.id(), others);
-            runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips)
+            (runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips), runner.take_interruptions())
         });
-        for Decision { group, proposal, command } in decisions.unwrap_or_default() {
+        let (decisions, interruptions) = polled.unwrap_or_default();
+        for group in interruptions {
+            self.input(host, Input::InterruptChange { group })?;
+        }
+        for Decision { group, proposal, command } in decisions {
             let text = || format!("host {host}: policy for {group}: {:?}: {}", proposal.action, proposal.reason);
             self.note([29, host as u64, group.0], text);
             if let Some(command) = command {
                 self.check_placement(host, group, &proposal)?;
+                self.check_demotion_policy(host, group, &proposal)?;
                 self.submit_command(host, group, command)?;
             }
         }
@@ -317,6 +323,15 @@ impl World {
                 };
                 let version = Some(version);
                 return self.input(host, Input::ChangeMembers { request, group, add, remove, version, is_repair });
+            }
+            Command::Demote { nodes, version } => {
+                let mut set = self.observer.configuration(group).map(voters).unwrap_or_default();
+                set.retain(|node| !nodes.contains(node));
+                self.record_requested_voters(group, set);
+                let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: true }) else {
+                    return Ok(());
+                };
+                return self.input(host, Input::Demote { request, group, nodes, version: Some(version) });
             }
             Command::TransferLeader { to } => {
                 let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {

@@ -30,7 +30,8 @@ impl Mistake {
     /// Returns the test case for this bug.
     pub const fn planted(self) -> BugCase {
         let (budget, expected) = self.effect();
-        let demotes = matches!(self, Mistake::DemotesBeforeImport | Mistake::PromotesBeforeImport | Mistake::DemotedAwaitsSource);
+        let demotes =
+            matches!(self, Mistake::DemotesBeforeImport | Mistake::PromotesBeforeImport | Mistake::DemotedAwaitsSource);
         let nodes = if !demotes && budget.changes[0] + budget.changes[1] > 0 { 4 } else { 3 };
         BugCase { mistake: self, scenario: Scenario { name: "planted", nodes, budget, demotes, ..BASE }, expected }
     }
@@ -47,7 +48,9 @@ impl Mistake {
             Mistake::LearnersNotNotified => (change_source, Some(Violation::Stuck)),
             Mistake::RemovedNodeKeepsSource | Mistake::DemotedAwaitsSource => (change_target, Some(Violation::Stuck)),
             Mistake::PermanentStall => (Budget { truncations: 2, ..MERGE }, Some(Violation::Stuck)),
-            Mistake::CountsBeforeImport | Mistake::DemotesBeforeImport | Mistake::ChangeWhilePending => (change_target, Some(Violation::Lost)),
+            Mistake::CountsBeforeImport | Mistake::DemotesBeforeImport | Mistake::ChangeWhilePending => {
+                (change_target, Some(Violation::Lost))
+            }
             Mistake::PromotesBeforeImport => (Budget { changes: [2, 0], ..MERGE }, Some(Violation::Lost)),
             Mistake::ChangeBeforeApplied => (change_source, Some(Violation::Lost)),
             Mistake::CommitWithoutTail => (one_write, Some(Violation::Lost)),

@@ -273,7 +273,12 @@ impl Scenario {
     pub const fn with(self, mistake: Option<Mistake>) -> Exploration {
         Exploration {
             scenario: self,
-            rules: Rules { mistake, single_steps: self.single_steps, waits_for_imports: self.waits_for_imports, demotes: self.demotes },
+            rules: Rules {
+                mistake,
+                single_steps: self.single_steps,
+                waits_for_imports: self.waits_for_imports,
+                demotes: self.demotes,
+            },
         }
     }
 }

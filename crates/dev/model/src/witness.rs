@@ -71,7 +71,8 @@ impl Witness {
             Witness::Tombstoned => committed(Kind::Merge) && is_quiescent(ledger, state),
             Witness::Stalls => everywhere().any(|(group, node)| ledger.stalled_at(&state.nodes, group, node).is_some()),
             Witness::NeedsSnapshot | Witness::DemotedNeedsSnapshot => everywhere().any(|(group, node)| {
-(self == Witness::NeedsSnapshot || ledger.is_demoted(group, node)) &&                ledger.stalled_at(&state.nodes, group, node).is_some()
+                (self == Witness::NeedsSnapshot || ledger.is_demoted(group, node))
+                    && ledger.stalled_at(&state.nodes, group, node).is_some()
                     && (0..NODES).any(|from| ledger.can_install_snapshot(&state.nodes, group, node, from))
             }),
             Witness::RetainsData => {

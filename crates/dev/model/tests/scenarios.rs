@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use scatter_model::action::Action;
 use scatter_model::invariants::{Violation, violation};
-use scatter_model::ledger::{Ledger, Rules};
+use scatter_model::ledger::Ledger;
 use scatter_model::mistake::Mistake;
 use scatter_model::scenario::{BASE, Exploration, MERGE, REPARTITION, SCENARIOS, Scenario};
 use scatter_model::state::{Budget, State};
@@ -192,7 +192,7 @@ fn walk(scenario: &Scenario, mut seed: u64) -> Vec<State> {
     let mut state = scenario.initial_states()[0];
     let mut states = vec![state];
     for _ in 0..60 {
-        let ledger = Ledger::of(&state.groups, Rules::default());
+        let ledger = Ledger::of(&state.groups, exploration.rules);
         let mut actions: Vec<Action> = Vec::new();
         exploration.actions(&ledger, &state, &mut actions);
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
