@@ -6,11 +6,10 @@ use crate::invariants::{CheckResult, InvariantViolation, voters};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::input::Input;
-use scatter_core::policy::{Nodes, awaits_demotion};
-use scatter_core::types::NodeId;
+use scatter_core::policy::{Nodes, STOP_ANNOUNCEMENT_TIME, awaits_demotion, demotion_floor};
+use scatter_core::time::nanos;
+use scatter_core::types::{FeatureLevel, NodeId};
 
-/// The time for which a stopping node stays in any case, so that it hears of other stopping nodes.
-const MIN_STAY: Time = SECOND;
 /// The time after which a stopping node exits with its votes.
 const MAX_STAY: Time = 5 * SECOND;
 
@@ -65,8 +64,8 @@ impl World {
         if self.hosts[host].epoch != epoch {
             return Ok(());
         }
-        let is_needed = self.hosts[host].paused_until > self.now || self.prepare_exit(host)?;
-        if self.now < since + if is_needed { MAX_STAY } else { MIN_STAY } {
+        let is_needed = self.hosts[host].paused_until > self.now || self.prepare_exit(host, self.now - since)?;
+        if is_needed && self.now < since + MAX_STAY {
             self.at(self.now + 100 * MILLISECOND, Event::Action(Action::PollStop(stop)));
         } else if let Some(downtime) = downtime {
             self.crash(host);
@@ -77,24 +76,25 @@ impl World {
         Ok(())
     }
 
-    /// Announces the stop and transfers the host's leaderships. Returns true while a group needs the host's vote.
-    fn prepare_exit(&mut self, host: usize) -> Result<bool, InvariantViolation> {
+    /// Announces the stop and transfers the host's leaderships. Returns true while a group may need the host.
+    fn prepare_exit(&mut self, host: usize, waited: Time) -> Result<bool, InvariantViolation> {
         self.update_gossip(host);
         let (Some(rules), Some(process)) = (&self.plan.policies, &self.hosts[host].process) else { return Ok(false) };
-        let (own, hints) = (process.node.id(), self.hints_at(host));
-        let stays = |node: &NodeId| hints.iter().any(|hint| hint.node == *node && hint.usable() && !hint.stopping);
-        let states = process.node.groups().filter_map(|group| process.applier.state(group));
-        let states: Vec<_> = states.filter(|state| voters(&state.configuration).contains(&own)).collect();
-        let nodes = Nodes::new(hints.clone());
-        let is_needed = states.iter().any(|state| awaits_demotion(&state.configuration, &nodes, &rules.settings));
-        let led = states.iter().filter(|state| self.leads(host, state.group));
-        let transfers: Vec<_> = led
-            .filter_map(|state| Some((state.group, voters(&state.configuration).into_iter().find(stays)?)))
-            .collect();
-        for (group, to) in transfers {
-            self.input(host, Input::InterruptChange { group })?;
-            self.submit_leader_transfer(host, group, to)?;
+        let (nodes, is_early) = (Nodes::new(self.hints_at(host)), waited < nanos(STOP_ANNOUNCEMENT_TIME));
+        let must_vote = process.node.groups().filter_map(|group| process.applier.state(group)).any(|state| {
+            let voters = voters(&state.configuration);
+            state.feature_level >= FeatureLevel::GROWTH
+                && voters.contains(&process.node.id())
+                && voters.len() > demotion_floor(&rules.settings)
+                && (is_early || awaits_demotion(&state.configuration, &nodes, &rules.settings))
+        });
+        let stays = |node: NodeId| nodes.get(node).is_none_or(|hint| !hint.stopping);
+        let led = process.node.groups().filter(|group| self.leads(host, *group));
+        let transfers: Vec<_> = led.filter_map(|group| Some((group, process.node.successor(group, stays)?))).collect();
+        for (group, to) in &transfers {
+            self.input(host, Input::InterruptChange { group: *group })?;
+            self.submit_leader_transfer(host, *group, *to)?;
         }
-        Ok(is_needed)
+        Ok(must_vote || is_early && !transfers.is_empty())
     }
 }

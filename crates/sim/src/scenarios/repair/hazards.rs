@@ -45,7 +45,8 @@ impl World {
         let source = child.ok_or_else(|| self.stuck("the group does not split".to_owned()))?;
         let boundary = (!is_merge).then(|| five.keys[2].position());
         self.request_operation(five.group, AdminOperation::Transfer { from: Side::Successor, boundary })?;
-        self.expect(34, "the source is sealed", |world| world.is_sealed(source))?;
+        let is_sealed = self.await_exactly(|world| world.is_sealed(source))?;
+        require(34, is_sealed, || "the transfer does not begin".to_owned())?;
         Ok(source)
     }
 
