@@ -283,9 +283,11 @@ impl Leading<'_> {
     fn removes_witness(&self, change: &MembershipChange, cx: &Context<'_>) -> bool {
         let Some(at) = self.undelivered_commit().or_bug(Bug::WitnessRemovedEarly, || None) else { return false };
         let demoted = change.demote.as_slice().or_bug(Bug::WitnessDemoted, || &[]);
+        // A demoted member keeps its knowledge, so a short silence is enough to treat it as dead.
+        let silence = if demoted.is_empty() { cx.config.change_timeout } else { cx.config.election_max * 2 };
         change.remove.iter().chain(demoted).any(|node| match self.leader.peers.get(node) {
             Some(peer) => {
-                let is_alive = cx.now.instant.since(peer.replied_at) <= cx.config.change_timeout;
+                let is_alive = cx.now.instant.since(peer.replied_at) <= silence;
                 peer.applied >= at && is_alive.or_bug(Bug::DeadWitnessKept, || true)
             }
             None => *node == self.state.name.node && self.state.applied >= at,

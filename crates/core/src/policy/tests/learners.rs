@@ -1,6 +1,7 @@
 //! Tests of the reuse, the promotion and the removal of learners.
 
 use super::fixture::Fixture;
+use crate::policy::GroupLoad;
 use crate::policy::learners::MAX_DEAD_LEARNERS;
 
 #[test]
@@ -72,5 +73,15 @@ fn a_drain_removes_a_demoted_member_but_a_shutdown_does_not() {
         let mut fixture = Fixture::short_lived(5, "VVVrx");
         (fixture.node(4).draining, fixture.node(4).stopping) = (true, stopping);
         assert_eq!(fixture.at_once(1), expected);
+    }
+}
+
+#[test]
+fn only_a_complete_group_absorbs_a_shrunken_one() {
+    for (own, source, merges) in [("VVV", "VVV", true), ("VVV", "VVVxx", false), ("VVVVV", "VVVxx", true)] {
+        let mut fixture = Fixture::short_lived(5, own).only(|it| it.merge = true);
+        fixture.load = GroupLoad::default();
+        fixture.successor = (2, Fixture::short_lived(5, source).members, fixture.load);
+        assert_eq!(fixture.drawn().is_some(), merges, "{own} {source}");
     }
 }
