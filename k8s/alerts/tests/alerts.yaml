@@ -130,7 +130,7 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
               summary: "a: a group lacks 1 of its copies"
-              description: Further failures may stop the group or lose its data. Restart the missing nodes, or add nodes.
+              description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
               runbook_url: "docs/runbooks.md#under-replicated"
   - name: "ScatterUnderReplicated: a group stays shrunken for four minutes"
     interval: 15s
@@ -147,7 +147,7 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
               summary: "a: a group lacks 2 of its copies"
-              description: Further failures may stop the group or lose its data. Restart the missing nodes, or add nodes.
+              description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
               runbook_url: "docs/runbooks.md#under-replicated"
       - eval_time: 5m
         alertname: ScatterUnderReplicated

@@ -58,7 +58,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: a group lacks {{ $value }} of its copies"
-          description: Further failures may stop the group or lose its data. Restart the missing nodes, or add nodes.
+          description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
           runbook_url: docs/runbooks.md#under-replicated
 
       - alert: ScatterStuckOperation

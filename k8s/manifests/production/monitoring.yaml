@@ -50,7 +50,7 @@ spec:
             severity: critical
         - alert: ScatterUnderReplicated
           annotations:
-            description: Further failures may stop the group or lose its data. Restart the missing nodes, or add nodes.
+            description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
             runbook_url: docs/runbooks.md#under-replicated
             summary: '{{ $labels.scatter_cluster }}: a group lacks {{ $value }} of its copies'
           expr: |

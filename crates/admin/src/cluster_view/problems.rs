@@ -25,7 +25,7 @@ impl ClusterView {
         self
     }
 
-    /// Reports the groups that have fewer voters than `target_size` although they have more members, as after a demotion,
+    /// Reports the groups that have fewer voters than `target_size` although they have learners, as after a demotion,
     /// or more nodes are available. A cluster that is simply smaller than the target has no problem.
     #[must_use]
     pub fn with_target_size(mut self, target_size: Option<usize>) -> Self {
