@@ -65,7 +65,7 @@ pub(super) fn check(ring: &Value, nodes: &[Value], notes: &mut Findings) {
         demotes_to: floor.filter(|_| is_short_lived),
     };
     let optimistic = Model { departures_per_node_second: lower_limit(departures.into()) / node_seconds, ..likely };
-    let sets = voter_sets(ring);
+    let sets = voter_sets(ring, nodes.len());
     let Some(smallest) = sets.keys().next() else { return };
     let seconds_to_loss = |model: Model| {
         sets.iter().map(|(size, count)| model.seconds_to_loss(*size, *count).recip()).sum::<f64>().recip()
@@ -87,17 +87,18 @@ pub(super) fn check(ring: &Value, nodes: &[Value], notes: &mut Findings) {
     }
 }
 
-/// Returns the number of voters that demotions would leave, or `None` if the feature level allows no demotions.
+/// Returns how many voters demotions would leave, or `None` if the feature level or a setting forbids them.
 fn demotion_floor(nodes: &[Value]) -> Option<usize> {
     let level = nodes.iter().filter_map(|node| node["feature_level"].as_u64()).min()?;
     let min_sizes = nodes.iter().filter_map(|node| usize::deserialize(&node["min_size"]).ok());
-    (level >= u64::from(FeatureLevel::GROWTH.0)).then(|| min_sizes.fold(FEWEST_VOTERS, usize::max))
+    let repairs = nodes.iter().all(|node| node["settings"]["policy.resilience"] != false);
+    (repairs && level >= u64::from(FeatureLevel::GROWTH.0)).then(|| min_sizes.fold(FEWEST_VOTERS, usize::max))
 }
 
 /// Counts the distinct sets of voters by their size. Groups with the same voters fail together. Learners count up to
 /// the target size, because the model already covers the time for which a group is shrunken.
-fn voter_sets(ring: &Value) -> BTreeMap<usize, usize> {
-    let target = usize::deserialize(&ring["target_size"]).unwrap_or(0);
+fn voter_sets(ring: &Value, live_nodes: usize) -> BTreeMap<usize, usize> {
+    let target = usize::deserialize(&ring["target_size"]).unwrap_or(0).min(live_nodes);
     let (mut seen, mut counts) = (BTreeSet::new(), BTreeMap::new());
     for group in list(ring, "groups") {
         let (learners, voters): (Vec<&Value>, Vec<&Value>) =
@@ -201,10 +202,10 @@ mod tests {
     #[test]
     fn a_shrunken_group_counts_with_its_target_size() {
         let member = |id: u8| json!({ "node": id.to_string(), "role": if id < 3 { "learner" } else { "follower" } });
-        for (target, size) in [(1, 3), (5, 5), (7, 6)] {
+        for (target, live_nodes, size) in [(1, 9, 3), (5, 9, 5), (7, 9, 6), (5, 3, 3)] {
             let ring =
                 json!({ "target_size": target, "groups": [{ "members": Value::from_iter((0..6).map(member)) }] });
-            assert_eq!(voter_sets(&ring), BTreeMap::from([(size, 1)]));
+            assert_eq!(voter_sets(&ring, live_nodes), BTreeMap::from([(size, 1)]));
         }
     }
 

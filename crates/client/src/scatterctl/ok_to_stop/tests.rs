@@ -116,6 +116,8 @@ fn demotions_allow_no_further_stop() {
     report["target_size"] = json!(5);
     assert_eq!(exits(&report, ["--any", "0", "3 4"]), [4, 4, 0]);
     assert!(ask(&report, "0").expect("a verdict").describe().contains("only 2 of its 5 copies"));
+    let returned = with(report.clone(), "/nodes", cluster(5)["nodes"].clone());
+    assert_eq!(exits(&returned, ["0", "3"]), [4, 0], "the learners do not vote yet");
     assert_eq!(exits(&with(report.clone(), "/health/0/disk_full", json!(true)), ["0", "1"]), [0, 4]);
     assert_eq!(exits(&with(report, "/target_size", json!(3)), ["--any"]), [0], "the learners are left over");
 }

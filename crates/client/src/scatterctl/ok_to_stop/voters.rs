@@ -58,13 +58,11 @@ impl<'a> Voters<'a> {
         self.state(node) == "dead" && reachable.count() > voters().count() / 2
     }
 
-    /// Returns the number of voters that the group would have without demotions. A learner on a faulty node counts as
-    /// demoted while the group is below its target size.
+    /// Returns the number of voters that the group would have without demotions. The reports do not say which learners
+    /// have voted, so all count, up to the target size.
     pub(super) fn size_without_demotions(&self, group: &Group) -> usize {
-        let learners = || group.members.iter().filter(|it| it.role == "learner");
-        let voters = group.members.len() - learners().count();
-        let absent = learners().filter(|it| self.node_fault(&it.node).is_some()).count();
-        self.target_size.clamp(voters, voters + absent)
+        let voters = group.members.iter().filter(|it| it.role != "learner").count();
+        self.target_size.clamp(voters, group.members.len())
     }
 
     fn state(&self, node: &str) -> &str {

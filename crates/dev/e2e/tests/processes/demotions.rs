@@ -73,16 +73,21 @@ fn stop_together(nodes: &mut [Member]) {
     }
 }
 
-#[test]
-fn three_of_five_voters_die_in_turn_during_a_copy() {
-    let mut cluster = start(&[]);
+/// Adds a spare node whose fsyncs outlast the test, so that it finishes no copy. Returns its index.
+fn add_stuck_node(cluster: &mut Cluster) -> usize {
     let (spare, dir) = (cluster.push_node(&SETTINGS), cluster.dir().to_owned());
     let disk = cluster.nodes[spare].attach_disk(&dir).expect("a slow disk");
     cluster.nodes[spare].start();
     cluster.wait_ready();
-    let spare_id = Value::from(cluster.nodes[spare].id());
-    // The copy cannot end until the spare node restarts.
     disk.delay_fsyncs(Duration::from_secs(600)).expect("a delay");
+    spare
+}
+
+#[test]
+fn three_of_five_voters_die_in_turn_during_a_copy() {
+    let mut cluster = start(&[]);
+    let spare = add_stuck_node(&mut cluster);
+    let spare_id = Value::from(cluster.nodes[spare].id());
     cluster.nodes[4].kill();
     wait::until_true("the copy starts", || members(&cluster.nodes[1], "learner").contains(&spare_id));
     cluster.nodes[3].kill();
@@ -91,7 +96,7 @@ fn three_of_five_voters_die_in_turn_during_a_copy() {
     expect_service(&cluster.nodes[1]);
     assert!(!members(&cluster.nodes[1], "voter").contains(&spare_id));
 
-    disk.delay_fsyncs(Duration::ZERO).expect("no delay");
+    cluster.nodes[spare].disk().expect("a slow disk").delay_fsyncs(Duration::ZERO).expect("no delay");
     cluster.nodes[spare].restart();
     for _ in 0..2 {
         let new = cluster.push_node(&SETTINGS);
@@ -110,6 +115,18 @@ fn three_of_five_voters_stop_together() {
     expect_service(&cluster.nodes[3]);
     cluster.nodes[..3].iter_mut().for_each(Member::start);
     expect_nothing_discarded(&cluster, &before);
+}
+
+#[test]
+fn voters_that_stop_during_a_drain_are_demoted() {
+    let mut cluster = start(&[]);
+    let operator = Operator { admin: cluster.start_admin() };
+    let spare = add_stuck_node(&mut cluster);
+    let (drained, spare_id) = (cluster.nodes[4].id(), Value::from(cluster.nodes[spare].id()));
+    wait::until_true("the drain starts", || operator.try_node_operation(&drained, "drain").status == 200);
+    wait::until_true("the copy starts", || members(&cluster.nodes[1], "learner").contains(&spare_id));
+    stop_together(&mut cluster.nodes[2..5]);
+    expect_service(&cluster.nodes[1]);
 }
 
 #[test]

@@ -93,6 +93,9 @@ fn ring_check_fails_below_the_target_size_only_if_a_node_is_spare() {
     let check = || operator.scatterctl(&["ring", "--check"]);
     let passed = wait::until("the check passes", || Some(check()).filter(|run| run.status.success()));
     assert!(String::from_utf8_lossy(&passed.stderr).contains("3 of 5 voters"), "{passed:?}");
+    wait::until_true("doctor notes the size", || {
+        String::from_utf8_lossy(&operator.scatterctl(&["doctor"]).stdout).contains("fewer usable nodes")
+    });
     let spare = cluster.push_node(&settings);
     cluster.nodes[spare].start();
     wait::until_true("the check fails", || {
