@@ -58,7 +58,7 @@ async fn permanent_conflicts_are_not_retryable() {
 }
 
 #[tokio::test]
-async fn recovery_uses_learners_only_if_no_voter_survives() {
+async fn recovery_at_an_old_level_uses_a_learner_only_if_no_voter_survives() {
     let admin = Admin::start().await;
     admin.cluster.demote_to_learner(NodeId(1));
     for (lost, survivor, from_learners) in [(3, 2, false), (2, 1, true)] {

@@ -59,7 +59,7 @@ pub enum Busy {
 pub struct Replication {
     /// True if the group's feature level allows demotions.
     pub may_demote: bool,
-    /// The learners that reply, except those that this leader has failed to promote.
+    /// The learners that reply, except those that are hung or quarantined, or that this leader has failed to promote.
     pub learners: Vec<NodeId>,
     /// The `learners` that need no snapshot.
     pub with_data: Vec<NodeId>,

@@ -14,7 +14,7 @@ pub(super) const MAX_DEAD_LEARNERS: usize = 16;
 
 /// From this size on, a repair makes one copy at a time. Simultaneous copies share the leader's bandwidth, so the first
 /// new voter would come later. A smaller copy takes less time than a further membership change.
-const SERIAL_COPY_BYTES: u64 = 16 << 20;
+pub(super) const SERIAL_COPY_BYTES: u64 = 16 << 20;
 
 /// Ranks a node by the work that makes it a voter: a learner with data, a learner that is being copied, any other node.
 pub(super) fn work_left(situation: &Situation<'_>, node: NodeId) -> (bool, bool) {

@@ -81,9 +81,12 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Returns true if the group lacks a voter.
-    pub(super) const fn is_missing_voter(&self) -> bool {
-        matches!(self, Self::MemberLost { .. } | Self::MemberSuperseded { .. } | Self::BelowTarget { .. })
+    /// Returns true if the group needs a new voter.
+    pub(super) const fn needs_voter(&self) -> bool {
+        matches!(
+            self,
+            Self::MemberLost { .. } | Self::MemberSuperseded { .. } | Self::BelowTarget { .. } | Self::Draining { .. }
+        )
     }
 
     /// Returns the reason's stable name.

@@ -222,6 +222,9 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
             Ok(to) => {
                 added.push(to);
                 removed.push(voter.node());
+                if situation.group.load.bytes >= learners::SERIAL_COPY_BYTES {
+                    break;
+                }
             }
             Err(found) => obstacle = obstacle.min(found),
         }

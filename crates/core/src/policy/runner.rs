@@ -89,7 +89,7 @@ pub struct Decision {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Purpose {
     Demotion,
-    /// The command adds a missing voter.
+    /// The command adds a missing voter, or replaces a draining one.
     Repair,
     /// The command moves leadership off this degraded node.
     Eviction,
@@ -103,7 +103,7 @@ impl Purpose {
         match (&proposal.action, &proposal.reason) {
             (Action::Demote { .. }, _) => Self::Demotion,
             (_, Reason::LeaderDegraded { .. }) => Self::Eviction,
-            (_, reason) if reason.is_missing_voter() => Self::Repair,
+            (_, reason) if reason.needs_voter() => Self::Repair,
             _ => Self::Other,
         }
     }

@@ -13,6 +13,7 @@ use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, NodeId, RequestId, Slot};
 use bytes::Bytes;
+use std::time::Duration;
 
 fn given_up(why: String) -> Reply {
     Reply::Refused(Refused::GivenUp(why))
@@ -173,6 +174,7 @@ impl Leading<'_> {
         if let ChangeStage::Announcing(slot) = change.stage {
             return self.await_announcement(change, slot, configuration, cx);
         }
+        self.spare_witnesses(change, cx);
         change.keep_returned(configuration, &self.leader.peers, cx);
         if change.add.is_empty() && change.remove.len() < change.lost.len() {
             return Some(given_up("a member that was to be removed has returned".to_owned()));
@@ -281,17 +283,20 @@ impl Leading<'_> {
     /// entry of a range transfer whose source group does not know the outcome yet. If this group lost its majority now,
     /// a recovery would need a witness to tell the source group that the transfer committed.
     fn removes_witness(&self, change: &MembershipChange, cx: &Context<'_>) -> bool {
+        change.remove.iter().any(|node| self.is_witness(*node, cx.config.change_timeout, cx))
+            || change.demote.iter().any(|node| self.must_keep_vote(*node, cx))
+    }
+
+    /// Returns true if `node` is a witness that has replied within `silence`.
+    pub(super) fn is_witness(&self, node: NodeId, silence: Duration, cx: &Context<'_>) -> bool {
         let Some(at) = self.undelivered_commit().or_bug(Bug::WitnessRemovedEarly, || None) else { return false };
-        let demoted = change.demote.as_slice().or_bug(Bug::WitnessDemoted, || &[]);
-        // A demoted member keeps its knowledge, so a short silence is enough to treat it as dead.
-        let silence = if demoted.is_empty() { cx.config.change_timeout } else { cx.config.election_max * 2 };
-        change.remove.iter().chain(demoted).any(|node| match self.leader.peers.get(node) {
+        match self.leader.peers.get(&node) {
             Some(peer) => {
                 let is_alive = cx.now.instant.since(peer.replied_at) <= silence;
                 peer.applied >= at && is_alive.or_bug(Bug::DeadWitnessKept, || true)
             }
-            None => *node == self.state.name.node && self.state.applied >= at,
-        })
+            None => node == self.state.name.node && self.state.applied >= at,
+        }
     }
 
     /// Returns the commit slot of the last repartition whose source group has not yet acknowledged the commit.

@@ -44,6 +44,20 @@ impl Leading<'_> {
         self.leader.change = Some(MembershipChange { demote: nodes, deadline, ..change });
     }
 
+    /// Returns true if `node` is a live witness of a range transfer. A demoted member keeps its knowledge, so a short
+    /// silence is enough to treat it as dead.
+    pub(super) fn must_keep_vote(&self, node: NodeId, cx: &Context<'_>) -> bool {
+        self.is_witness(node, cx.config.election_max * 2, cx).or_bug(Bug::WitnessDemoted, || false)
+    }
+
+    /// Leaves the witnesses out of a demotion that also names other voters. The transfer may wait for just those, and
+    /// its end frees the witnesses for the next demotion.
+    pub(super) fn spare_witnesses(&self, change: &mut MembershipChange, cx: &Context<'_>) {
+        if change.demote.iter().any(|node| !self.must_keep_vote(*node, cx)) {
+            change.demote.retain(|node| !self.must_keep_vote(*node, cx));
+        }
+    }
+
     fn invalid_demotion(&self, configuration: &Configuration, nodes: &[NodeId]) -> Option<String> {
         let least = min_voters_after_demotion();
         if !self.state.may_demote() {

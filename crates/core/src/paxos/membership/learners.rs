@@ -11,14 +11,18 @@ use crate::types::Slot;
 impl Leader {
     /// See [`crate::node::Node::replication`].
     pub(crate) fn replication(&self, state: &ReplicaState, now: Instant, config: &Config) -> Replication {
-        let is_useful = |peer: &&Peer| {
-            let works = now.since(peer.replied_at) <= config.election_max * 2 && !peer.has_failed_to_join;
-            works && (!state.member_votes(peer.name.node)).or_bug(Bug::LearnerNotReused, || false)
-        };
+        let is_recent = |at: Instant| now.since(at) <= config.election_max * 2;
         let has_data = |peer: &&Peer| {
-            peer.applied >= state.last_range_change().max(Slot(1))
-                && peer.through >= state.log.truncated()
-                && peer.rebuilds_until <= now
+            peer.applied >= state.last_range_change().max(Slot(1)) && peer.through >= state.log.truncated()
+        };
+        let is_useful = |peer: &&Peer| {
+            // A learner with a hung disk still replies.
+            let applies =
+                peer.applied >= state.decided || peer.applied_at.max(Some(peer.progress.at)).is_some_and(is_recent);
+            let works = is_recent(peer.replied_at) && peer.rebuilds_until <= now && (applies || !has_data(peer));
+            works
+                && !peer.has_failed_to_join
+                && (!state.member_votes(peer.name.node)).or_bug(Bug::LearnerNotReused, || false)
         };
         let learners = || self.peers.values().filter(is_useful);
         let change = self.change.as_ref().filter(|change| change.may_be_abandoned() && change.demote.is_empty());
