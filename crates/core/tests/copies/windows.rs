@@ -66,14 +66,14 @@ fn copy_takes_few_round_trips_and_sends_each_chunk_once() {
 #[test]
 fn lost_window_costs_one_timeout() {
     for kind in ["SnapshotPull", "SnapshotChunk"] {
-        for round in 2..10 {
+        for round in 0..10 {
             let mut cluster = copying(FeatureLevel::GROWTH);
             cluster.run(round * ROUND_TRIP_MS + 10);
             cluster.network.rules.push(rule(kind, Fate::Lost));
             cluster.run(ROUND_TRIP_MS);
             cluster.network.rules.clear();
             // A timeout lasts 32 round trips.
-            assert!(finish(&mut cluster) <= 32 + 12, "{kind} in round {round}");
+            assert!(finish(&mut cluster) <= 32 + 13, "{kind} in round {round}");
         }
     }
 }

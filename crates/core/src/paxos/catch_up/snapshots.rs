@@ -1,7 +1,7 @@
 //! Snapshot transfer: serves chunks to lagging members, fetches chunks, and installs the resulting state machine.
 
 use super::space::{NO_SNAPSHOT, Reservation, declined_bytes};
-use super::window::Window;
+use super::window::{Window, is_window_reply};
 use crate::durable::Write;
 use crate::effects::ApplierTask;
 use crate::entry::{DiskSpace, EntryKind};
@@ -54,15 +54,10 @@ impl Fetch {
     /// Treats the open request as timed out if `node` is the sender, so that another member can take over.
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
         if (self.from.node == node).or_bug(Bug::DownSenderAwaited, || false) {
-            self.stragglers = self.window.len();
+            self.stragglers = self.window.unanswered();
             self.attempts = self.attempts.max(1);
         }
     }
-}
-
-/// Returns true if `piece` answers a [`WindowRequest`].
-fn is_window_reply(piece: &SnapshotPiece) -> bool {
-    piece.cursor.as_ref().and_then(WindowRequest::parse).is_some()
 }
 
 impl Replica {
@@ -330,6 +325,7 @@ impl ReplicaState {
             return;
         }
         fetch.attempts += 1;
+        fetch.window.is_repeated = true;
         // Before the first chunk, only a rebuild loses anything by starting again: its state machine moves on.
         let is_patient = leader == Some(fetch.from) && (fetch.snapshot != 0 || self.rebuild.is_some());
         if fetch.attempts > if is_patient { MAX_LEADER_RETRIES } else { MAX_RETRIES } {

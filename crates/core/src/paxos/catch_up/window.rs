@@ -10,7 +10,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The maximum size of a window of several chunks, if none is larger than the transfer's earlier chunks.
+/// The maximum size of a window of several chunks, if none is larger than the transfer's recent chunks.
 const MAX_WINDOW_BYTES: usize = 9 << 20;
 
 /// The maximum number of a node's incoming transfers whose window has several chunks.
@@ -22,6 +22,11 @@ const MAX_QUEUEING: Duration = Duration::from_millis(100);
 
 /// A window also shrinks if a chunk takes this long, so a slow link carries one chunk at a time.
 const MAX_LATENCY: Duration = Duration::from_millis(500);
+
+/// Returns true if `piece` answers a [`WindowRequest`].
+pub(super) fn is_window_reply(piece: &SnapshotPiece) -> bool {
+    piece.cursor.as_ref().and_then(WindowRequest::parse).is_some()
+}
 
 #[derive(Clone, Debug)]
 struct Request {
@@ -38,17 +43,24 @@ pub(super) struct Window {
     /// The number of requests to keep open.
     limit: usize,
     fastest: Duration,
+    /// The size of the largest recent chunk.
     largest_bytes: usize,
+    /// True if the first request has been repeated, and is still unanswered.
+    pub(super) is_repeated: bool,
 }
 
 impl Window {
     /// Creates the window of a transfer that requests its first chunk.
     pub(super) fn new(now: Instant) -> Self {
         let requests = VecDeque::from([Request { cursor: None, sent_at: now, reply: None }]);
-        Self { requests, limit: 1, fastest: MAX_LATENCY, largest_bytes: 1 }
+        Self { requests, limit: 1, fastest: MAX_LATENCY, largest_bytes: 1, is_repeated: false }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(super) fn unanswered(&self) -> usize {
+        self.requests.iter().filter(|request| request.reply.is_none()).count()
+    }
+
+    fn len(&self) -> usize {
         self.requests.len()
     }
 
@@ -63,9 +75,10 @@ impl Window {
     /// Keeps a chunk until its turn, and adapts the limit to its latency.
     pub(super) fn insert(&mut self, index: usize, piece: SnapshotPiece, now: Instant) {
         let request = &mut self.requests[index];
-        let (latency, was_lost) = (now.since(request.sent_at), request.cursor != piece.cursor);
+        let latency = now.since(request.sent_at);
+        let was_lost = index == 0 && std::mem::take(&mut self.is_repeated) && !is_window_reply(&piece);
         self.fastest = self.fastest.min(latency);
-        self.largest_bytes = self.largest_bytes.max(piece.chunk.len());
+        self.largest_bytes = (self.largest_bytes - self.largest_bytes / 8).max(piece.chunk.len());
         request.reply = Some(piece);
         let is_prompt = latency <= MAX_LATENCY.min(self.fastest + MAX_QUEUEING);
         let limit = if is_prompt { self.limit + 1 } else { self.limit - 1 };
