@@ -181,7 +181,7 @@ impl Host for SimulatedHost<'_> {
             keys: state.estimated_keys(),
             bytes: state.estimated_bytes(),
             session_permille: applier.machine(group)?.transactions().sessions().fill_permille(),
-            replication: node.replication(group, self.now),
+            replication: node.replication(group),
             busy: node.busy(group),
             neighbour_loads: node.neighbour_loads(group, self.now),
         })
