@@ -305,19 +305,8 @@ impl World {
     fn submit_command(&mut self, host: usize, group: GroupId, command: Command) -> CheckResult {
         let (operation, range_version) = match command {
             Command::ChangeMembers { add, remove, version, is_repair } => {
-                if let Some(configuration) = self.observer.configuration(group) {
-                    let (leaving, mut set): (Vec<_>, Vec<_>) =
-                        voters(configuration).into_iter().partition(|node| remove.contains(node));
-                    set.extend(add.iter().map(|(node, _)| *node));
-                    // A repair keeps any of the leaving voters that return.
-                    let mut sets = vec![set];
-                    for node in leaving.into_iter().filter(|_| is_repair) {
-                        sets.extend(sets.clone().into_iter().map(|set| [set, vec![node]].concat()));
-                    }
-                    for set in sets {
-                        self.record_requested_voters(group, set);
-                    }
-                }
+                // A repair keeps any of the leaving voters that return.
+                self.record_change(group, &add, &remove, is_repair);
                 let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: true }) else {
                     return Ok(());
                 };
@@ -325,9 +314,8 @@ impl World {
                 return self.input(host, Input::ChangeMembers { request, group, add, remove, version, is_repair });
             }
             Command::Demote { nodes, version } => {
-                let mut set = self.observer.configuration(group).map(voters).unwrap_or_default();
-                set.retain(|node| !nodes.contains(node));
-                self.record_requested_voters(group, set);
+                // The witnesses of a range transfer keep their votes.
+                self.record_change(group, &[], &nodes, true);
                 let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: true }) else {
                     return Ok(());
                 };
@@ -352,6 +340,21 @@ impl World {
             return Ok(());
         };
         self.input(host, Input::Reshape { request, group, operation, range_version, source: None })
+    }
+
+    /// Tells the fault model which voters a change can result in. With `may_keep`, any of `remove` may stay.
+    fn record_change(&mut self, group: GroupId, add: &[(NodeId, String)], remove: &[NodeId], may_keep: bool) {
+        let Some(configuration) = self.observer.configuration(group) else { return };
+        let (leaving, mut set): (Vec<_>, Vec<_>) =
+            voters(configuration).into_iter().partition(|node| remove.contains(node));
+        set.extend(add.iter().map(|(node, _)| *node));
+        let mut sets = vec![set];
+        for node in leaving.into_iter().filter(|_| may_keep) {
+            sets.extend(sets.clone().into_iter().map(|set| [set, vec![node]].concat()));
+        }
+        for set in sets {
+            self.record_requested_voters(group, set);
+        }
     }
 
     fn position_of(&self, host: usize, boundary: Boundary) -> Option<Position> {

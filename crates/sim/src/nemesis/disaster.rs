@@ -25,7 +25,7 @@ const MAX_DISASTERS: usize = 2;
 /// The groups and nodes lost in disasters.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    /// The groups without a majority, each with its surviving voters, or else its surviving demoted members.
+    /// The groups without a majority, each with its surviving voters and demoted members.
     groups: BTreeMap<GroupId, Vec<NodeId>>,
     /// The nodes that the operator must fence.
     fenced: BTreeSet<NodeId>,
@@ -245,10 +245,8 @@ impl World {
                 let mut left = voters(configuration);
                 left.retain(|node| !gone(node));
                 if left.len() < configuration.majority() {
-                    if left.is_empty() {
-                        let members = configuration.members.iter().map(|member| member.node);
-                        left.extend(members.filter(|node| !gone(node) && self.observer.is_demoted(group, *node)));
-                    }
+                    let learners = configuration.members.iter().filter(|it| it.role == Role::Learner).map(|it| it.node);
+                    left.extend(learners.filter(|node| !gone(node) && self.observer.is_demoted(group, *node)));
                     left.sort_unstable();
                     lost.insert(group, left);
                 }

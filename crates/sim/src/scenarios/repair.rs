@@ -34,6 +34,8 @@ pub enum Story {
     FullRestart,
     /// Two of the three remaining voters stop, and then the demoted members return.
     Floor,
+    /// As `Floor`, but the third voter has not learned that the demotion is decided.
+    Undecided,
     /// Two voters die during a merge or repartition, and return after it has finished.
     Transfer,
     /// Two voters stop while the source of a repartition has not acknowledged the commit.
@@ -44,9 +46,9 @@ pub enum Story {
     Cleaners,
     /// Members miss their demotion, campaign and receive reads. After their promotion, all of this happens again.
     Unaware,
-    /// The only voters with good copies are down.
+    /// The only voters with good copies are down. Later, demoted members return with damaged copies.
     Quarantine,
-    /// Only demoted members survive.
+    /// Demoted members survive, alone or with one voter.
     Recovery,
     /// Two voters die while a host runs an older release, and again after its upgrade.
     OldRelease,
@@ -54,7 +56,7 @@ pub enum Story {
 
 impl Story {
     /// All stories.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Sequence,
         Self::Notice,
         Self::Leader,
@@ -62,6 +64,7 @@ impl Story {
         Self::RollingRestart,
         Self::FullRestart,
         Self::Floor,
+        Self::Undecided,
         Self::Transfer,
         Self::Witness,
         Self::Split,
@@ -102,6 +105,7 @@ impl World {
             Story::RollingRestart => self.restart_voters_in_turn(&five),
             Story::FullRestart => self.restart_together(&five),
             Story::Floor => self.stop_below_floor(&five),
+            Story::Undecided => self.fail_during_demotion(&five),
             Story::Transfer => self.demote_during_transfer(&five),
             Story::Witness => self.stop_witnesses(&five),
             Story::Split => self.split_while_demoted(&five),

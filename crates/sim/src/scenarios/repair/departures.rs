@@ -85,6 +85,19 @@ impl World {
     pub(super) fn stop_below_floor(&mut self, five: &Five) -> CheckResult {
         self.demote_two(five)?;
         self.stop_all(&five.hosts[1..3])?;
+        self.return_without_majority(five)
+    }
+
+    /// I2: a majority of the old voters cannot drop a demotion that may be decided. It waits for the new majority.
+    pub(super) fn fail_during_demotion(&mut self, five: &Five) -> CheckResult {
+        five.hosts[3..].iter().for_each(|host| self.power_off(*host));
+        require(143, self.await_configuration_at(five.hosts[2])?, || "no demotion is proposed".to_owned())?;
+        five.hosts[..2].iter().for_each(|host| self.power_off(*host));
+        self.return_without_majority(five)
+    }
+
+    /// Checks that the return of the last two hosts alone decides nothing.
+    fn return_without_majority(&mut self, five: &Five) -> CheckResult {
         self.run_until(self.now + SECOND)?;
         let decided = self.observer.last_decided(five.group);
         five.hosts[3..].iter().try_for_each(|host| self.power_on(*host))?;

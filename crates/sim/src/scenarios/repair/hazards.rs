@@ -121,6 +121,10 @@ impl World {
         self.idle_for(3 * SECOND)?;
         self.policies_stopped = false;
         self.expect_return(five)?;
+        self.check_rebuilds()?;
+        self.demote_two(five)?;
+        good.iter().for_each(|host| self.damage_records(*host));
+        self.expect_return(five)?;
         self.check_rebuilds()
     }
 
@@ -131,11 +135,12 @@ impl World {
         self.idle_for(6 * SECOND)?;
         self.workload.paused_until = self.now + super::STEP_BOUND + SECOND;
         self.demote_two(five)?;
-        let (lost, survivors) = five.hosts.split_at(3);
-        survivors.iter().try_for_each(|host| self.power_on(*host))?;
+        five.hosts[3..].iter().try_for_each(|host| self.power_on(*host))?;
+        let mut lost = &five.hosts[..3];
         if self.random.permille(500) {
             self.policies_stopped = true;
             self.idle_for(4 * SECOND)?;
+            lost = &lost[self.random.index(2)..];
             self.policies_stopped = false;
         }
         self.recover_without(five.group, lost)
