@@ -163,6 +163,26 @@ fn a_restart_of_all_nodes_discards_nothing() {
 }
 
 #[test]
+fn a_recovery_keeps_the_demoted_members() {
+    let mut cluster = start(&[]);
+    let (operator, group) = (Operator { admin: cluster.start_admin() }, cluster.group().0);
+    let demoted = [3, 4].map(|index| cluster.nodes[index].id());
+    cluster.nodes[3..].iter_mut().for_each(Member::kill);
+    wait_until_all_vote(&cluster);
+    cluster.nodes[..2].iter_mut().for_each(Member::kill);
+    cluster.nodes[3..].iter_mut().for_each(Member::start);
+    wait::until_true("the plan has all three survivors", || {
+        let plan = operator.try_operation(&group, "recover?dry_run=true", r#"{"unsafe":true}"#).json();
+        demoted.iter().all(|id| plan["survivors"].to_string().contains(id))
+    });
+    wait::until_true("the recovery succeeds", || {
+        operator.scatterctl(&["recover", &group, "--unsafe", "--yes"]).status.success()
+    });
+    expect_service(&cluster.nodes[3]);
+    wait::until_true("all three vote", || operator.voters().concat().len() == 3);
+}
+
+#[test]
 fn operators_see_a_shrunken_group() {
     let mut cluster = start(&[]);
     cluster.nodes[3..].iter_mut().for_each(Member::kill);
