@@ -38,7 +38,7 @@ pub enum Story {
     Undecided,
     /// Two voters die during a merge or repartition, and return after it has finished.
     Transfer,
-    /// Two voters stop while the source of a repartition has not acknowledged the commit.
+    /// Two voters stop while the source of a repartition waits for a dead third one.
     Witness,
     /// A group splits while two demoted members are down.
     Split,

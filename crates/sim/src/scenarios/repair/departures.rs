@@ -6,6 +6,7 @@ use crate::invariants::{CheckResult, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
+use scatter_core::entry::EntryKind;
 
 impl World {
     /// I143: the second death interrupts the repair of the first, so the group survives the third.
@@ -91,7 +92,11 @@ impl World {
     /// I2: a majority of the old voters cannot drop a demotion that may be decided. It waits for the new majority.
     pub(super) fn fail_during_demotion(&mut self, five: &Five) -> CheckResult {
         five.hosts[3..].iter().for_each(|host| self.power_off(*host));
-        require(143, self.await_configuration_at(five.hosts[2])?, || "no demotion is proposed".to_owned())?;
+        self.expect(143, "the third voter accepts the demotion", |world| {
+            let mut entries =
+                world.hosts[five.hosts[2]].disk.log.replicas.values().flat_map(|log| log.entries.values());
+            entries.any(|(_, entry)| entry.kind == EntryKind::Configuration)
+        })?;
         five.hosts[..2].iter().for_each(|host| self.power_off(*host));
         self.return_without_majority(five)
     }

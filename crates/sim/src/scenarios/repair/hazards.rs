@@ -27,15 +27,20 @@ impl World {
 
     /// I47: a live member that has imported a range keeps its vote until the source has acknowledged the commit.
     pub(super) fn stop_witnesses(&mut self, five: &Five) -> CheckResult {
-        self.nemesis.drop_decision_acks = Some(five.group);
         let source = self.begin_transfer(five, false)?;
-        self.expect(34, "all voters import the range", |world| !world.is_sealed(source))?;
-        let is_committed = self.server_of(&five.keys[1].position()) == Some(five.group);
-        require(34, is_committed, || "the repartition was aborted".to_owned())?;
-        self.stop_all(&five.hosts[3..])?;
-        require(47, self.voting_hosts(five.group).len() == 5, || "a live witness was demoted".to_owned())?;
-        self.nemesis.drop_decision_acks = None;
-        self.expect_demoted(five.group, &five.hosts[3..])?;
+        // The commit is not delivered while this voter lacks the range.
+        self.power_off(five.hosts[4]);
+        self.run_until(self.now + 6 * SECOND)?;
+        require(34, self.is_sealed(source), || "the repartition has not waited for a voter".to_owned())?;
+        five.hosts[2..4].iter().for_each(|host| self.stop(*host, None));
+        self.expect(143, "the dead voter is demoted", |world| {
+            !world.voting_hosts(five.group).contains(&five.hosts[4])
+        })?;
+        require(47, self.voting_hosts(five.group).len() == 4, || "a live witness was demoted".to_owned())?;
+        self.stop_all(&five.hosts[2..4])?;
+        self.expect(143, "both groups keep a majority", |world| {
+            [five.group, source].iter().all(|group| world.voting_hosts(*group).len() == 3)
+        })?;
         self.expect_return(five)
     }
 
