@@ -33,6 +33,8 @@ struct Request {
     /// The cursor that was sent, and that the reply echoes.
     cursor: Option<Bytes>,
     sent_at: Instant,
+    /// The length of the window at that time, including this request.
+    depth: usize,
     reply: Option<SnapshotPiece>,
 }
 
@@ -52,7 +54,7 @@ pub(super) struct Window {
 impl Window {
     /// Creates the window of a transfer that requests its first chunk.
     pub(super) fn new(now: Instant) -> Self {
-        let requests = VecDeque::from([Request { cursor: None, sent_at: now, reply: None }]);
+        let requests = VecDeque::from([Request { cursor: None, sent_at: now, depth: 1, reply: None }]);
         Self { requests, limit: 1, fastest: MAX_LATENCY, largest_bytes: 1, is_repeated: false }
     }
 
@@ -80,8 +82,15 @@ impl Window {
         self.fastest = self.fastest.min(latency);
         self.largest_bytes = (self.largest_bytes - self.largest_bytes / 8).max(piece.chunk.len());
         request.reply = Some(piece);
-        let is_prompt = latency <= MAX_LATENCY.min(self.fastest + MAX_QUEUEING);
-        let limit = if is_prompt { self.limit + 1 } else { self.limit - 1 };
+        // By Little's law, a window of `scaled / actual` chunks has the target latency.
+        let micros = |time: Duration| usize::try_from(time.as_micros()).unwrap_or(usize::MAX).max(1);
+        let (target, actual) = (micros(MAX_LATENCY.min(self.fastest + MAX_QUEUEING)), micros(latency));
+        let scaled = request.depth * target;
+        let limit = if actual <= target {
+            scaled.div_ceil(actual).clamp(self.limit, self.limit + 1)
+        } else {
+            self.limit.min(scaled / actual)
+        };
         self.limit = limit.min(MAX_WINDOW_BYTES / self.largest_bytes).clamp(1, MAX_WINDOW_CHUNKS);
         if was_lost {
             // The other missing chunks are as old. Request them again without a timeout for each.
@@ -112,7 +121,10 @@ impl Window {
             _ => WindowRequest::Ahead { skip, base: base.clone() }.to_cursor(),
         };
         let mut cursors: Vec<Bytes> = (0..).take(self.limit).skip(self.requests.len()).map(cursor).collect();
-        self.requests.extend(cursors.iter().map(|it| Request { cursor: Some(it.clone()), sent_at: now, reply: None }));
+        for cursor in &cursors {
+            let depth = self.requests.len() + 1;
+            self.requests.push_back(Request { cursor: Some(cursor.clone()), sent_at: now, depth, reply: None });
+        }
         if cursors.is_empty().or_bug(Bug::ShrinkingWindowSilent, || false) {
             // A slow link or store can take longer to drain the window than the sender waits for a request.
             cursors.push(WindowRequest::Keep { base: base.clone() }.to_cursor());
