@@ -21,10 +21,11 @@ fn repairs_prefer_learners_and_those_with_data_first() {
 
 #[test]
 fn only_small_copies_run_together() {
-    for (nodes, demotes) in [("VVVxx..", true), ("VVVXX..", false)] {
+    for (nodes, demotes) in [("VVVxx..", true), ("VVVXX..", false), ("VVVVV..", false)] {
         for (bytes, copies) in [(1 << 20, 2), (1 << 30, 1)] {
             let mut fixture = Fixture::short_lived(5, nodes);
             (fixture.load.bytes, fixture.settings.demotes) = (bytes, demotes);
+            (fixture.node(4).draining, fixture.node(5).draining) = (true, true);
             assert_eq!(fixture.at_once(1).matches('+').count(), copies, "{nodes}");
         }
     }
