@@ -164,7 +164,8 @@ fn a_restart_of_all_nodes_discards_nothing() {
 
 #[test]
 fn a_recovery_keeps_the_demoted_members() {
-    let mut cluster = start(&[]);
+    // A recovery needs gossip to declare the lost voters dead.
+    let mut cluster = start(&[("gossip.suspect_for_ms", "4000")]);
     let (operator, group) = (Operator { admin: cluster.start_admin() }, cluster.group().0);
     let demoted = [3, 4].map(|index| cluster.nodes[index].id());
     cluster.nodes[3..].iter_mut().for_each(Member::kill);
@@ -172,7 +173,8 @@ fn a_recovery_keeps_the_demoted_members() {
     cluster.nodes[..2].iter_mut().for_each(Member::kill);
     cluster.nodes[3..].iter_mut().for_each(Member::start);
     wait::until_true("the plan has all three survivors", || {
-        let plan = operator.try_operation(&group, "recover?dry_run=true", r#"{"unsafe":true}"#).json();
+        let plan = operator.scatterctl(&["recover", &group, "--dry-run", "-o", "json"]).stdout;
+        let plan: Value = serde_json::from_slice(&plan).unwrap_or_default();
         demoted.iter().all(|id| plan["survivors"].to_string().contains(id))
     });
     wait::until_true("the recovery succeeds", || {

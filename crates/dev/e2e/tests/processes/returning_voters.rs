@@ -48,7 +48,9 @@ fn a_staggered_restart_of_all_nodes_keeps_five_voters() {
     }
     cluster.start_nodes();
     put_with_retries(cluster.nodes[leader].http, "a", b"2");
-    assert!(cluster.group().1.len() >= 5, "{:?}", cluster.group());
+    let members = cluster.nodes[cluster.leader()].status()["replicas"][0]["configuration"]["members"].clone();
+    assert!(members.as_array().map(Vec::len) >= Some(5), "{members}");
+    wait::until_true("the demoted members vote again", || cluster.group().1.len() >= 5);
 }
 
 #[test]
