@@ -924,6 +924,10 @@ bugs! {
     LastGoodCopyDemoted => "last-good-copy-demoted",
     /// The policies remove demoted members although their group lacks voters.
     DemotedDiscarded => "demoted-discarded",
+    /// A replaced member is removed at once, although its node may only be restarting.
+    RestartNotAwaited => "restart-not-awaited",
+    /// A member that returns after its replacement does not get its vote back.
+    ReturnedStaysLearner => "returned-stays-learner",
     /// A rejected membership change also removes the learners that existed before it.
     RollbackDiscardsCopy => "rollback-discards-copy",
     /// An unsafe recovery rejects survivors that do not vote.

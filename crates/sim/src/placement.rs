@@ -107,8 +107,11 @@ impl World {
         let after: Vec<NodeId> = staying.chain(add.iter().map(|(node, _)| *node)).collect();
         let (before, after) = (self.hosts_of(&before), self.hosts_of(&after));
         let replaces_dead = matches!(proposal.reason, Reason::MemberLost { .. } | Reason::MemberSuperseded { .. });
-        let is_repair =
-            replaces_dead || matches!(proposal.reason, Reason::BelowTarget { .. } | Reason::Draining { .. });
+        let is_repair = replaces_dead
+            || matches!(
+                proposal.reason,
+                Reason::BelowTarget { .. } | Reason::Draining { .. } | Reason::MemberReturned { .. }
+            );
         let least = if replaces_dead { rules.settings.min_size } else { rules.settings.target_size };
         let keeps_spread = is_repair || rules.crowding(&after) <= rules.crowding(&before);
         require(140, after.len() >= least.min(before.len()) && keeps_spread, || {

@@ -1,5 +1,6 @@
 //! Damping and backoff of the policies for one group.
 
+use super::POLL_INTERVAL;
 use super::facts::Side;
 use super::settings::Settings;
 use crate::rng::Rng;
@@ -22,6 +23,8 @@ pub enum Condition {
     Incomplete(NodeId),
     /// The group that this node leads can drain or grow only by depending on one zone or host.
     Weakening(NodeId),
+    /// The group does not need a live learner.
+    Unused(NodeId),
     /// Several members are in the same zone or on the same host.
     DomainShared,
     /// The group has too many members.
@@ -92,6 +95,8 @@ pub struct Damping {
     draw_at: Instant,
     cool_down_since: Option<Instant>,
     failures: u32,
+    /// The number of rejections since the last success.
+    rejections: u32,
     retry_at: Instant,
     repair_at: Instant,
     demote_at: Instant,
@@ -159,7 +164,7 @@ impl Damping {
         let wait = match outcome {
             Outcome::Done => {
                 self.cool_down_since = Some(now);
-                self.failures = 0;
+                (self.failures, self.rejections) = (0, 0);
                 Duration::ZERO
             }
             Outcome::Rejected => {
@@ -174,8 +179,13 @@ impl Damping {
             }
         };
         self.retry_at = now.after(rng.duration_between(wait / 2, wait));
-        // A rejection is immediate, so quick retries would use up the node's budget.
-        let limit = if matches!(outcome, Outcome::Rejected) { settings.retry } else { settings.replace_dead_after / 4 };
+        let limit = if outcome == Outcome::Rejected {
+            // The receiver is usually free soon. Lasting rejections back off, or they would use up the node's budget.
+            self.rejections = self.rejections.saturating_add(1);
+            POLL_INTERVAL.saturating_mul(2_u32.saturating_pow(self.rejections - 1))
+        } else {
+            settings.replace_dead_after / 4
+        };
         self.repair_at = self.retry_at.min(now.after(settings.retry.min(limit)));
     }
 

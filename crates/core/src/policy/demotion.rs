@@ -36,17 +36,19 @@ pub fn awaits_demotion(configuration: &Configuration, nodes: &Nodes, settings: &
     settings.demotes
         && settings.switches.resilience
         && staying.len() + stopping.len() >= majority_of(size)
-        && demotions(size, staying.len(), size - staying.len(), settings) > 0
+        && demotions(size, staying.len(), size - staying.len(), settings.target_size, settings) > 0
 }
 
-/// Returns how many of the `departing` voters to demote: the fewest that give the highest fault tolerance.
+/// Returns how many of the `departing` voters to demote: the fewest that give the highest fault tolerance, but at least
+/// those above the `target` size.
 ///
 /// The `staying` voters must form the new majority. Otherwise the group would stop anyway, and its restart would depend
 /// on fewer nodes.
-fn demotions(size: usize, staying: usize, departing: usize, settings: &Settings) -> usize {
+fn demotions(size: usize, staying: usize, departing: usize, target: usize, settings: &Settings) -> usize {
     let most = departing.min(size.saturating_sub(demotion_floor(settings)));
+    let least = most.min(size.saturating_sub(target));
     let options =
-        (0..=most).filter_map(|count| Some((Reverse(staying.checked_sub(majority_of(size - count))?), count)));
+        (least..=most).filter_map(|count| Some((Reverse(staying.checked_sub(majority_of(size - count))?), count)));
     options.min().map_or(0_usize.or_bug(Bug::DemotesWithoutMajority, || most), |(_, count)| count)
 }
 
@@ -62,7 +64,7 @@ pub(super) fn propose(situation: &Situation<'_>, roster: &Roster<'_>, memory: &D
     // If one of them must keep its vote, it should respond, and be in a failure domain of its own.
     let place = Placement::beside(staying().filter_map(|voter| voter.hint).collect());
     departing.sort_by_key(|voter| (voter.responds(), voter.hint.map(|hint| Reverse(place.crowding(hint)))));
-    departing.truncate(demotions(roster.size(), staying().count(), departing.len(), settings));
+    departing.truncate(demotions(roster.size(), staying().count(), departing.len(), roster.target, settings));
     let first = departing.first()?;
     let reason = match first.state {
         VoterState::Lost { silent_for, .. } => loss_reason(situation, roster, first.node(), silent_for),

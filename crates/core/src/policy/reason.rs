@@ -17,6 +17,8 @@ pub enum Reason {
     MemberSuperseded { node: NodeId, successor: NodeId },
     /// A voter's node is shutting down.
     MemberStopping { node: NodeId },
+    /// A demoted member has returned after its replacement.
+    MemberReturned { node: NodeId },
     /// The group has too few members.
     BelowTarget { size: usize, target: usize, loss: Loss },
     /// A member's node is draining.
@@ -95,6 +97,7 @@ impl Reason {
         match self {
             Self::MemberLost { .. } | Self::MemberSuperseded { .. } => "member_lost",
             Self::MemberStopping { .. } => "member_stopping",
+            Self::MemberReturned { .. } => "member_returned",
             Self::BelowTarget { .. } => "below_target",
             Self::Draining { .. } => "draining",
             Self::LeaderDraining { .. } => "leader_draining",
@@ -139,6 +142,7 @@ impl fmt::Display for Reason {
                 write!(f, "node {node} is dead, and node {successor} has started at its address with an empty disk")
             }
             Self::MemberStopping { node } => write!(f, "node {node} is shutting down"),
+            Self::MemberReturned { node } => write!(f, "node {node} has returned with its data"),
             Self::BelowTarget { size, target, loss } => write!(f, "the group has {size} of {target} members; {loss}"),
             Self::Draining { node } => write!(f, "node {node} is draining"),
             Self::LeaderDraining { node } => write!(f, "the leader's node {node} is draining"),

@@ -10,6 +10,7 @@
 //! | a node with an empty disk has taken a dead member's address | replace the member within seconds |
 //! | the group is below its target size | grow to the target, with its learners first |
 //! | a node is draining | transfer leadership at once, and move the replica when a node is available |
+//! | a demoted member returns after its replacement | promote it again |
 //! | a dead member has had no replacement for much longer | remove it if that improves fault tolerance |
 //! | one group per node: the group is below the minimum size and no node is idle | borrow a member of another group |
 //! | a learner is left over | remove it, unless it belongs to a move of load that is worth finishing |
@@ -25,7 +26,7 @@ use super::placement::{
     Crowding, Need, Obstacle, Placement, may_align, may_host, pick, pick_many, pick_needed, weakens,
 };
 use super::roster::{Roster, Voter, VoterState};
-use super::{Action, Measure, Proposal, Reason, Side, Situation, learners};
+use super::{Action, Measure, Proposal, Reason, Side, Situation, demotion_floor, learners};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::cmp::Reverse;
@@ -41,7 +42,7 @@ const MAX_LEARNER_WORK: f64 = 0.75;
 pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
     replace_lost(situation, roster, rng).or_else(|| match grow(situation, roster, rng) {
         Some(growth) if growth.action.is_actionable() => Some(growth),
-        waiting => drain(situation, roster, rng).or(waiting),
+        waiting => drain(situation, roster, rng).or(waiting).or_else(|| learners::reinstate(situation, roster)),
     })
 }
 
@@ -78,7 +79,7 @@ pub(super) fn improve(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     finish_move(situation, roster, memory)
-        .or_else(|| learners::remove_unused(situation, roster))
+        .or_else(|| learners::remove_unused(situation, roster, memory, rng))
         .or_else(|| shed(situation, roster, memory, rng))
         .or_else(|| spread_domains(situation, roster, memory, rng))
         .or_else(|| split_at_maximum(situation, roster, memory, rng))
@@ -124,10 +125,15 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
     // Below the target size, a dead voter is demoted instead of removed, if the group can do that.
     let kept = if roster.demotes { roster.target } else { roster.target.min(roster.size()) };
     let spare = (roster.size() + added.len()).saturating_sub(kept);
+    // So is a voter that may return, once its replacement votes.
+    let usual_sizes = demotion_floor(situation.settings)..=situation.settings.target_size;
+    if roster.demotes && roster.is_managed && usual_sizes.contains(&roster.target) {
+        nodes.retain(|node| !learners::may_return(situation, *node));
+    }
     nodes.truncate(spare);
     let mut removed = if added.is_empty() && nodes.is_empty() { shrink(situation, roster) } else { nodes };
     if added.is_empty() && removed.is_empty() {
-        return Some(blocked(Reason::NoCandidate { wanted, obstacle }));
+        return (wanted > 0).then(|| blocked(Reason::NoCandidate { wanted, obstacle }));
     }
     if !roster.demotes {
         // Also remove leftover learners. Under steady churn, the cool-down never ends and `improve` never runs. A live
@@ -325,7 +331,9 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rn
         let worst = staying.max_by_key(|voter| {
             let crowding = voter.hint.map(|hint| place.crowding(hint)).unwrap_or_default();
             let fill = voter.hint.map(|hint| (hint.replicas, Reverse(hint.age)));
-            (voter.node() != own.node, !voter.is_alive(), crowding, fill, voter.node())
+            // With demotions, the newest voters have only covered for the absence of others.
+            let joined = roster.demotes.then_some(voter.member.incarnation);
+            (voter.node() != own.node || roster.demotes, !voter.is_alive(), crowding, joined, fill, voter.node())
         })?;
         removed.push(worst.node());
     }

@@ -362,6 +362,10 @@ impl Runner {
         if led.running {
             return;
         }
+        if led.purpose == Purpose::Repair && (state.busy.is_some() || !led.memory.may_repair(poll.now)) {
+            // The repair continues as soon as it may.
+            led.decide_at = poll.now;
+        }
         let resolve = |proposal: Proposal| match command(&proposal, &state, None, poll.host) {
             None if proposal.action.is_actionable() => {
                 let proposal = Proposal { action: Action::Nothing, reason: Reason::Indivisible };

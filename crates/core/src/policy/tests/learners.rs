@@ -1,8 +1,10 @@
 //! Tests of the reuse, the promotion and the removal of learners.
 
-use super::fixture::Fixture;
-use crate::policy::GroupLoad;
+use super::fixture::{Fixture, LATER};
 use crate::policy::learners::MAX_DEAD_LEARNERS;
+use crate::policy::{GroupLoad, Health};
+use crate::time::Instant;
+use crate::types::Incarnation;
 
 #[test]
 fn repairs_prefer_learners_and_those_with_data_first() {
@@ -55,7 +57,7 @@ fn demoted_members_stay_until_the_group_is_complete() {
         ("VVVVXx.", "+7 -5"),
         ("VVVVSxr", ""),
         ("VVVVVxr", "-6"),
-        ("VVVVVr", "-6"),
+        ("VVVVVr", ""),
     ] {
         assert_eq!(Fixture::short_lived(5, nodes).at_once(1), expected, "{nodes}");
     }
@@ -85,4 +87,50 @@ fn only_a_complete_group_absorbs_a_shrunken_one() {
         fixture.successor = (2, Fixture::short_lived(5, source).members, fixture.load);
         assert_eq!(fixture.drawn().is_some(), merges, "{own} {source}");
     }
+}
+
+#[test]
+fn a_replaced_member_has_the_damping_time_to_return() {
+    for (nodes, soon, later) in [("VVVVX.", "+6", "+6 -5"), ("VVVVXV", "demote 5", "demote 5"), ("VVVVxV", "", "-5")] {
+        let mut fixture = Fixture::short_lived(5, nodes);
+        assert_eq!(fixture.at_once(1), later, "{nodes}");
+        fixture.node(5).health = Health::Dead { since: Instant(LATER.0 - 2_000_000_000) };
+        assert_eq!(fixture.at_once(1), soon, "{nodes}");
+    }
+}
+
+/// Returns a group in which the nodes from 6 on have joined later.
+fn with_replacements(nodes: &str) -> Fixture {
+    let mut fixture = Fixture::short_lived(5, nodes);
+    fixture.members.iter_mut().skip(5).for_each(|member| member.incarnation = Incarnation(member.node.0));
+    fixture
+}
+
+#[test]
+fn a_returned_member_votes_again_and_its_replacement_leaves() {
+    for (nodes, add, remove, reason) in [
+        ("VVVVrV", vec![5], vec![], "member_returned"),
+        ("VVVVrVVV", vec![5], vec![8], "member_returned"),
+        ("VVVVVV", vec![], vec![6], "surplus"),
+        ("VVVVVr", vec![], vec![6], "leftover_learner"),
+    ] {
+        let mut fixture = with_replacements(nodes);
+        fixture.node(2).replicas = 100;
+        assert_eq!(fixture.change(1), Some((add, remove, reason)), "{nodes}");
+    }
+}
+
+#[test]
+fn a_returned_member_does_not_make_its_group_depend_on_a_zone() {
+    let mut fixture = with_replacements("VVVVrV");
+    fixture.zones(&["a", "b", "b", "c", "c", "c"]);
+    assert_eq!(fixture.at_once(1), "+5 -6");
+}
+
+#[test]
+fn a_leader_with_a_low_target_keeps_learners_until_it_knows_the_settings() {
+    let mut fixture = Fixture::short_lived(3, "VVVxx");
+    assert_eq!(fixture.at_once(1), "-4 -5");
+    fixture.node(2).settings = None;
+    assert_eq!(fixture.at_once(1), "");
 }

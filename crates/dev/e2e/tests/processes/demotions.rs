@@ -85,7 +85,7 @@ fn add_stuck_node(cluster: &mut Cluster) -> usize {
 
 #[test]
 fn three_of_five_voters_die_in_turn_during_a_copy() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(&[("policy.damping_ms", "1000")]);
     let spare = add_stuck_node(&mut cluster);
     let spare_id = Value::from(cluster.nodes[spare].id());
     cluster.nodes[4].kill();
@@ -151,6 +151,25 @@ fn a_rolling_restart_discards_nothing() {
         cluster.wait_ready();
     }
     expect_nothing_discarded(&cluster, &before);
+}
+
+#[test]
+fn a_rolling_restart_beside_a_spare_node_copies_once_and_discards_nothing() {
+    let patient = [("policy.damping_ms", "300000")];
+    let mut cluster = start(&patient);
+    let spare = cluster.push_node(&[&SETTINGS[..], &patient].concat());
+    cluster.nodes[spare].start();
+    let mut first_copy = None;
+    for index in [4, 3, 2] {
+        assert!(cluster.nodes[index].terminate().success());
+        wait_until_all_vote(&cluster);
+        cluster.nodes[index].start();
+        wait_until_all_vote(&cluster);
+        let now = incarnations(&cluster);
+        assert_eq!(now[..spare], [now[0]; 5]);
+        assert_eq!(now[spare], *first_copy.get_or_insert(now[spare]));
+    }
+    expect_service(&cluster.nodes[spare]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
 use scatter_core::entry::EntryKind;
+use scatter_core::policy::Settings;
 
 impl World {
     /// I143: the second death interrupts the repair of the first, so the group survives the third.
@@ -41,6 +42,25 @@ impl World {
         self.expect_repair(five.group)?;
         let is_reused = self.voting_hosts(five.group).contains(&first) && self.newcomers().len() == 2;
         require(143, is_reused, || format!("the repair has wasted a copy\n{}", describe(self)))
+    }
+
+    /// I142: the original replicas outlast a short absence, even if their replacements are ready before they return.
+    pub(super) fn restart_beside_spares(
+        &mut self,
+        five: &Five,
+        story: fn(&mut Self, &Five) -> CheckResult,
+    ) -> CheckResult {
+        if self.random.permille(300) {
+            return story(self, five);
+        }
+        let rules = self.plan.policies.clone();
+        self.plan.policies.iter_mut().for_each(|rules| rules.settings.damping = Settings::default().damping);
+        self.nemesis.endless_copies.clear();
+        story(self, five)?;
+        self.plan.policies = rules;
+        self.run_until(self.now + 10 * SECOND)?;
+        self.expect(36, "the replacements leave", |world| world.newcomers().is_empty())?;
+        self.expect_return(five)
     }
 
     /// I142: paused voters get their votes back without a copy.
