@@ -139,7 +139,9 @@ pub(super) fn remove_unused(
 ) -> Option<Proposal> {
     let Situation { settings, now, .. } = *situation;
     let dead = dead(situation, roster);
-    let is_drained = |hint: &NodeHint| hint.health == Health::Alive && hint.draining && !hint.stopping;
+    // A degraded node may be draining itself because of another replica.
+    let is_drained =
+        |hint: &NodeHint| hint.health == Health::Alive && hint.draining && !hint.stopping && !hint.degraded;
     let is_unused = |node: &NodeId| {
         let is_spare = !keeps_learners(roster) && !dead.contains(node);
         !roster.demotes

@@ -138,10 +138,11 @@ impl Driver {
             hint.health = Health::Dead { since: Instant(0) };
         }
         if self.policy_runner.trusts_refusals {
-            if self.identity.boot > 1 && gossip.uptime(now) < RESTART_GRACE {
+            let has_restarted = self.identity.boot > 1 && gossip.uptime(now) < RESTART_GRACE;
+            self.mark_refusing_nodes(now, &mut hints);
+            if has_restarted && self.misses_member(&hints) {
                 return;
             }
-            self.mark_refusing_nodes(now, &mut hints);
         }
         let Some(gossip) = &self.gossip else { return };
         let host = LocalHost { now, node: &self.node, serving: &self.serving, gossip };
@@ -151,6 +152,12 @@ impl Driver {
         for group in self.policy_runner.runner.take_interruptions() {
             self.step(Input::InterruptChange { group });
         }
+    }
+
+    /// Returns true if a member of a local group is not known to be alive.
+    fn misses_member(&self, hints: &[NodeHint]) -> bool {
+        let alive = BTreeSet::from_iter(hints.iter().filter(|hint| hint.health == Health::Alive).map(|hint| hint.node));
+        self.node.members().any(|(member, _)| !alive.contains(&member.node))
     }
 
     /// Marks the nodes whose hosts refuse connections as dead, so that no membership change waits for them.

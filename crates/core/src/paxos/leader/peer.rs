@@ -70,8 +70,8 @@ pub(crate) struct Peer {
     /// The round-trip time of the member's newest reply.
     pub(crate) round_trip: Duration,
     pub(in crate::paxos) progress: Progress,
-    /// True if the last attempt to promote this learner timed out, or if the learner rejected its copy.
-    pub(in crate::paxos) has_failed_to_join: bool,
+    /// Repairs do not prefer this learner until this time, because its promotion timed out or it rejected its copy.
+    pub(in crate::paxos) avoided_until: Instant,
     /// The time until which the member is assumed to [rebuild](crate::paxos::rebuild) its replica.
     pub(crate) rebuilds_until: Instant,
 }
@@ -109,7 +109,7 @@ impl Peer {
             refused: (Slot(0), now),
             round_trip: Duration::ZERO,
             progress: Progress::new(now),
-            has_failed_to_join: false,
+            avoided_until: Instant(0),
             rebuilds_until: Instant(0),
         }
     }

@@ -185,8 +185,9 @@ impl Leading<'_> {
             change.extend_deadline(caught_up, &self.leader.peers, cx);
         }
         if let Some(why) = self.timeout_reason(change, configuration, cx) {
-            for peer in self.leader.peers.values_mut().filter(|peer| change.adds(peer.name.node)) {
-                peer.has_failed_to_join |= cx.now.instant >= change.deadline;
+            let is_late = cx.now.instant >= change.deadline;
+            for peer in self.leader.peers.values_mut().filter(|peer| is_late && change.adds(peer.name.node)) {
+                peer.avoided_until = cx.now.instant.after(cx.config.change_timeout);
             }
             return Some(given_up(format!("{why}; the new members stay learners")));
         }
@@ -344,7 +345,7 @@ impl Leading<'_> {
         // A learner left over from an earlier change may have fallen further behind, so its progress is reset.
         for (node, _) in &change.add {
             match self.leader.peers.get_mut(node) {
-                Some(peer) => (peer.progress, peer.has_failed_to_join) = (Progress::new(cx.now.instant), false),
+                Some(peer) => (peer.progress, peer.avoided_until) = (Progress::new(cx.now.instant), cx.now.instant),
                 None => change.invited.push(*node),
             }
         }
@@ -403,7 +404,7 @@ impl Leading<'_> {
         let is_old = self.leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
         let is_empty = self.leader.peers.get(&node).is_some_and(|peer| peer.applied == Slot(0));
         if let Some(peer) = self.leader.peers.get_mut(&node) {
-            peer.has_failed_to_join = true;
+            peer.avoided_until = cx.now.instant.after(cx.config.change_timeout);
         }
         let is_unwanted = |added: &NodeId| {
             (change.invited.contains(added) || *added == node && is_empty).or_bug(Bug::RollbackDiscardsCopy, || true)
@@ -419,6 +420,7 @@ impl Leading<'_> {
         } else {
             "accepts no more replicas at the moment".to_owned()
         };
-        given_up(format!("node {node} {why}; the new learners are being removed"))
+        let fate = if learners.is_empty() { "the learners stay" } else { "the new learners are being removed" };
+        given_up(format!("node {node} {why}; {fate}"))
     }
 }

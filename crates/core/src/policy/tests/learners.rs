@@ -72,9 +72,10 @@ fn dead_learners_are_bounded_in_number_and_time() {
 
 #[test]
 fn a_drain_removes_a_demoted_member_but_a_shutdown_does_not() {
-    for (stopping, expected) in [(false, "-4"), (true, "")] {
+    for (stopping, degraded, expected) in [(false, false, "-4"), (true, false, ""), (false, true, "")] {
         let mut fixture = Fixture::short_lived(5, "VVVrx");
         (fixture.node(4).draining, fixture.node(4).stopping) = (true, stopping);
+        fixture.node(4).degraded = degraded;
         assert_eq!(fixture.at_once(1), expected);
     }
 }
