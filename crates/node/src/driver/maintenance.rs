@@ -20,8 +20,8 @@ use std::time::Duration;
 /// eviction.
 const FAR_ROUTES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A restarted short-lived node runs no policies for this long. After a restart of the whole cluster, it would
-/// otherwise replace the members that start a moment later, or that gossip does not list yet.
+/// A restarted short-lived node runs no policies for this long if a member is absent. After a restart of the whole
+/// cluster, it would otherwise replace the members that start a moment later, or that gossip does not list yet.
 const RESTART_GRACE: Duration = Duration::from_secs(10);
 
 impl Driver {

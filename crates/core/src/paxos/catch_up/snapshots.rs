@@ -288,7 +288,7 @@ impl ReplicaState {
             cursor: None,
             is_pipelined: false,
             storing: false,
-            window: Window::new(cx.now.instant),
+            window: Window::new(cx.now.instant, cx.config.election_min),
             stragglers: 0,
             deadline: cx.now.instant,
             attempts: 0,

@@ -45,6 +45,7 @@ pub(super) struct Window {
     /// The number of requests to keep open.
     limit: usize,
     fastest: Duration,
+    election_timeout: Duration,
     /// The size of the largest recent chunk.
     largest_bytes: usize,
     /// True if the first request has been repeated, and is still unanswered.
@@ -53,9 +54,9 @@ pub(super) struct Window {
 
 impl Window {
     /// Creates the window of a transfer that requests its first chunk.
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant, election_timeout: Duration) -> Self {
         let requests = VecDeque::from([Request { cursor: None, sent_at: now, depth: 1, reply: None }]);
-        Self { requests, limit: 1, fastest: MAX_LATENCY, largest_bytes: 1, is_repeated: false }
+        Self { requests, limit: 1, fastest: MAX_LATENCY, election_timeout, largest_bytes: 1, is_repeated: false }
     }
 
     pub(super) fn unanswered(&self) -> usize {
@@ -86,7 +87,8 @@ impl Window {
         let micros = |time: Duration| usize::try_from(time.as_micros()).unwrap_or(usize::MAX).max(1);
         let (target, actual) = (micros(MAX_LATENCY.min(self.fastest + MAX_QUEUEING)), micros(latency));
         let scaled = request.depth * target;
-        let limit = if actual <= target {
+        // A heartbeat can wait behind the chunks, so two of them must take less than an election timeout.
+        let limit = if actual <= target && 2 * self.fastest < self.election_timeout {
             scaled.div_ceil(actual).clamp(self.limit, self.limit + 1)
         } else {
             self.limit.min(scaled / actual)
@@ -160,7 +162,7 @@ mod tests {
     /// widest window, and the duration in round trips.
     fn copy(chunk_bytes: usize, chunk_ms: u64) -> (usize, u128) {
         let (chunk, mut now, mut widest) = (Bytes::from(vec![0; chunk_bytes]), Instant(0), 0);
-        let mut window = Window::new(now);
+        let mut window = Window::new(now, Duration::from_millis(310));
         for number in 0..200 {
             let request = window.requests[0].clone();
             now = now.max(request.sent_at.after(Duration::from_millis(80))).after(Duration::from_millis(chunk_ms));
@@ -185,7 +187,8 @@ mod tests {
 
     #[test]
     fn slow_link_gets_no_long_queue() {
-        assert!(copy(1 << 20, 100).0 <= 4);
+        assert!((2..=5).contains(&copy(1 << 20, 50).0));
+        assert_eq!(copy(1 << 20, 170).0, 1);
         assert_eq!(copy(1 << 20, 1000).0, 1);
     }
 }
