@@ -211,6 +211,11 @@ impl Damping {
         now >= self.retry_at
     }
 
+    /// Returns the number of operations that have failed or were rejected since the last success.
+    pub(super) fn failed_attempts(&self) -> u32 {
+        self.failures.saturating_add(self.rejections)
+    }
+
     /// Returns true if an operation of this leader has ended.
     pub(super) fn has_operated(&self) -> bool {
         self.cool_down_since.is_some()

@@ -36,7 +36,7 @@ pub fn awaits_demotion(configuration: &Configuration, nodes: &Nodes, settings: &
     settings.demotes
         && settings.switches.resilience
         && staying.len() + stopping.len() >= majority_of(size)
-        && demotions(size, staying.len(), size - staying.len(), settings.target_size, settings) > 0
+        && demotions(size, staying.len(), size - staying.len(), size, settings) > 0
 }
 
 /// Returns how many of the `departing` voters to demote: the fewest that give the highest fault tolerance, but at least

@@ -25,6 +25,9 @@ pub(super) const MAX_DEAD_LEARNERS: usize = 16;
 /// The maximum number of voters above the target size that returning members may cause.
 const MAX_SURPLUS_VOTERS: usize = 2;
 
+/// After this many failures, a complete group treats a returned member like any leftover learner.
+const MAX_REINSTATEMENT_ATTEMPTS: u32 = 3;
+
 /// From this size on, a repair makes one copy at a time. Simultaneous copies share the leader's bandwidth, so the first
 /// new voter would come later. A smaller copy takes less time than a further membership change.
 pub(super) const SERIAL_COPY_BYTES: u64 = 16 << 20;
@@ -78,8 +81,12 @@ pub(super) fn may_return(situation: &Situation<'_>, node: NodeId) -> bool {
 
 /// Proposes to promote a learner that has returned after a newer member took its place. That member stays for now,
 /// unless the group would become too large, or would depend more on one zone or host.
-pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>) -> Option<Proposal> {
-    if !(roster.demotes && roster.is_managed && roster.is_complete()).or_bug(Bug::ReturnedStaysLearner, || false) {
+pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>, memory: &Damping) -> Option<Proposal> {
+    let Situation { settings, budget, now, .. } = *situation;
+    let may_try = memory.failed_attempts() < MAX_REINSTATEMENT_ATTEMPTS && budget.allows(settings, now, false);
+    if !(roster.demotes && roster.is_managed && roster.is_complete() && may_try)
+        .or_bug(Bug::ReturnedStaysLearner, || false)
+    {
         return None;
     }
     situation.group.replication.with_data.iter().filter(|node| roster.learners.contains(node)).find_map(|&node| {
@@ -87,11 +94,13 @@ pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>) -> Optio
         let joined = situation.group.descriptor.configuration.member(node)?.incarnation;
         let mut newer = Vec::from_iter(roster.voters.iter().filter(|voter| voter.member.incarnation > joined));
         newer.sort_by_key(|voter| Reverse(voter.member.incarnation));
-        let may_grow = !newer.is_empty() && roster.size() < roster.target + MAX_SURPLUS_VOTERS;
+        let may_grow = match settings.one_group_per_node() {
+            true => hint.replicas <= 1 && roster.size() < settings.full_size(),
+            false => !newer.is_empty() && roster.size() < roster.target + MAX_SURPLUS_VOTERS,
+        };
         let mut options = may_grow.then(Vec::new).into_iter().chain(newer.iter().map(|voter| vec![voter.node()]));
-        let remove = options.find(|remove| {
-            !weakens(situation.settings, &roster.staying(&[]), &[roster.staying(remove), vec![hint]].concat())
-        })?;
+        let remove = options
+            .find(|remove| !weakens(settings, &roster.staying(&[]), &[roster.staying(remove), vec![hint]].concat()))?;
         let action = roster.change(situation, &[hint], remove).ok()?;
         Some(Proposal { action, reason: Reason::MemberReturned { node } })
     })

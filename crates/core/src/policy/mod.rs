@@ -88,6 +88,7 @@ pub use traffic::{Meter, ReplicaCounters, Traffic};
 use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
 use roster::Roster;
+use runner::Purpose;
 
 /// Returns the proposals for a group, most urgent first. The caller executes at most one, and reports it with
 /// [`Damping::started`], [`Damping::ended`] and [`Budget::take`].
@@ -103,21 +104,25 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) ->
     proposals
 }
 
-/// Returns true if the group's membership change delays a more urgent one that needs no copy. Any change gives way to a
-/// demotion. A repair (`is_repair`) that waits for a copy also gives way to the promotion of a learner with data.
-fn should_interrupt(situation: &Situation<'_>, is_repair: bool, memory: &mut Damping, rng: &mut Rng) -> bool {
+/// Returns true if the group's membership change delays a more urgent one. Any change gives way to a
+/// demotion. A repair that waits for a copy also gives way to the promotion of a learner with data. The promotion of a
+/// surplus voter gives way to any repair.
+fn should_interrupt(situation: &Situation<'_>, purpose: Purpose, memory: &mut Damping, rng: &mut Rng) -> bool {
     let Situation { group, settings, budget, now, .. } = *situation;
     let Some(awaited) = &group.replication.change else { return false };
     let roster = Roster::new(situation, memory, rng);
     if demotion::propose(situation, &roster, memory).is_some().or_bug(Bug::DemotionAwaitsCopy, || false) {
         return true;
     }
+    if purpose == Purpose::Reinstatement {
+        return roster.lacks_voter;
+    }
     let ready = &group.replication.with_data;
     let only_promotes = |proposal: Proposal| match proposal.action {
         Action::ChangeMembers { add, .. } => !add.is_empty() && add.iter().all(|(node, _)| ready.contains(node)),
         _ => false,
     };
-    is_repair
+    purpose == Purpose::Repair
         && !ready.is_empty()
         && awaited.iter().any(|node| !ready.contains(node))
         && budget.allows(settings, now, true)
@@ -152,7 +157,7 @@ fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Ve
         if resilience::is_premature(situation, &roster, repair.as_ref(), memory, rng) {
             return Vec::new();
         }
-        proposals.extend(repair);
+        proposals.extend(repair.or_else(|| learners::reinstate(situation, &roster, memory)));
     }
     // If a repair can start, propose nothing else. Other proposals would assume the current members and leader, which
     // the repair is about to change. A repair that waits for a busy node will start soon.

@@ -42,7 +42,7 @@ const MAX_LEARNER_WORK: f64 = 0.75;
 pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
     replace_lost(situation, roster, rng).or_else(|| match grow(situation, roster, rng) {
         Some(growth) if growth.action.is_actionable() => Some(growth),
-        waiting => drain(situation, roster, rng).or(waiting).or_else(|| learners::reinstate(situation, roster)),
+        waiting => drain(situation, roster, rng).or(waiting),
     })
 }
 
@@ -333,7 +333,8 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rn
             let fill = voter.hint.map(|hint| (hint.replicas, Reverse(hint.age)));
             // With demotions, the newest voters have only covered for the absence of others.
             let joined = roster.demotes.then_some(voter.member.incarnation);
-            (voter.node() != own.node || roster.demotes, !voter.is_alive(), crowding, joined, fill, voter.node())
+            let is_follower = voter.node() != own.node;
+            (is_follower || roster.demotes, !voter.is_alive(), crowding, joined, is_follower, fill, voter.node())
         })?;
         removed.push(worst.node());
     }

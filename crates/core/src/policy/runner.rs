@@ -87,10 +87,12 @@ pub struct Decision {
 
 /// The role of a command, which determines what follows its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Purpose {
+pub(super) enum Purpose {
     Demotion,
     /// The command adds a missing voter, or replaces a draining one.
     Repair,
+    /// The command promotes a member that has returned to a complete group.
+    Reinstatement,
     /// The command moves leadership off this degraded node.
     Eviction,
     /// The command has given way to a more urgent one.
@@ -103,6 +105,7 @@ impl Purpose {
         match (&proposal.action, &proposal.reason) {
             (Action::Demote { .. }, _) => Self::Demotion,
             (_, Reason::LeaderDegraded { .. }) => Self::Eviction,
+            (_, Reason::MemberReturned { .. }) => Self::Reinstatement,
             (_, reason) if reason.needs_voter() => Self::Repair,
             _ => Self::Other,
         }
@@ -354,8 +357,8 @@ impl Runner {
         let (Some(own), Some(led)) = (poll.nodes.get(poll.host.id()), self.led.get_mut(&group)) else { return };
         let (settings, budget) = (&self.agreed, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
-        let is_repair = led.running && led.purpose == Purpose::Repair;
-        if should_interrupt(&situation, is_repair, &mut led.memory, &mut self.rng) {
+        let purpose = if led.running { led.purpose } else { Purpose::Other };
+        if should_interrupt(&situation, purpose, &mut led.memory, &mut self.rng) {
             led.purpose = Purpose::Interrupted;
             return self.interruptions.push(group);
         }

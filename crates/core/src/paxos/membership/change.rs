@@ -187,7 +187,7 @@ impl Leading<'_> {
         if let Some(why) = self.timeout_reason(change, configuration, cx) {
             let is_late = cx.now.instant >= change.deadline;
             for peer in self.leader.peers.values_mut().filter(|peer| is_late && change.adds(peer.name.node)) {
-                peer.avoided_until = cx.now.instant.after(cx.config.change_timeout);
+                peer.avoid(cx.now.instant, cx.config.change_timeout);
             }
             return Some(given_up(format!("{why}; the new members stay learners")));
         }
@@ -404,7 +404,7 @@ impl Leading<'_> {
         let is_old = self.leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
         let is_empty = self.leader.peers.get(&node).is_some_and(|peer| peer.applied == Slot(0));
         if let Some(peer) = self.leader.peers.get_mut(&node) {
-            peer.avoided_until = cx.now.instant.after(cx.config.change_timeout);
+            peer.avoid(cx.now.instant, cx.config.change_timeout);
         }
         let is_unwanted = |added: &NodeId| {
             (change.invited.contains(added) || *added == node && is_empty).or_bug(Bug::RollbackDiscardsCopy, || true)

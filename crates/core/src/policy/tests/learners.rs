@@ -2,7 +2,8 @@
 
 use super::fixture::{Fixture, LATER};
 use crate::policy::learners::MAX_DEAD_LEARNERS;
-use crate::policy::{GroupLoad, Health};
+use crate::policy::{Cost, GroupLoad, Health, Outcome};
+use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::Incarnation;
 
@@ -134,4 +135,15 @@ fn a_leader_with_a_low_target_keeps_learners_until_it_knows_the_settings() {
     assert_eq!(fixture.at_once(1), "-4 -5");
     fixture.node(2).settings = None;
     assert_eq!(fixture.at_once(1), "");
+}
+
+#[test]
+fn a_returned_member_spares_the_repair_budget_and_is_not_retried_forever() {
+    let (mut busy, mut failing) = (with_replacements("VVVVrV"), with_replacements("VVVVrV"));
+    (0..4).for_each(|_| busy.budget.take(&busy.settings, LATER, Cost::Operation));
+    assert_eq!(busy.at_once(1), "");
+    for expected in ["+5", "+5", ""] {
+        failing.memory.ended(Outcome::Failed, &failing.settings, Instant(0), &mut Rng::new(1));
+        assert_eq!(failing.at_once(1), expected);
+    }
 }

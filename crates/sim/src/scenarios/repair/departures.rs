@@ -58,7 +58,11 @@ impl World {
         self.nemesis.endless_copies.clear();
         story(self, five)?;
         self.plan.policies = rules;
-        self.run_until(self.now + 10 * SECOND)?;
+        // A timer that has already started keeps the long damping time.
+        let end = self.now + 50 * SECOND;
+        while self.now < end && !self.newcomers().is_empty() {
+            self.idle_for(SECOND)?;
+        }
         self.expect(36, "the replacements leave", |world| world.newcomers().is_empty())?;
         self.expect_return(five)
     }
