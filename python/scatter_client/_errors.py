@@ -17,6 +17,14 @@ class UnavailableError(NotAppliedError):
     """No server could serve the request within the timeout."""
 
 
+class UnavailableTimeoutError(UnavailableError, TimeoutError):
+    """A lock's timeout has passed during an outage."""
+
+
+class UnknownOutcomeTimeoutError(UnknownOutcomeError, TimeoutError):
+    """A lock's timeout has passed while its request was in doubt. The client withdraws the request."""
+
+
 class ConflictError(NotAppliedError):
     """Other clients kept changing the keys of a transaction until the timeout."""
 

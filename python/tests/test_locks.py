@@ -12,7 +12,7 @@ import pytest
 from blocking import Connect
 from harness import TIMEOUT, Process, until
 from proxy import Proxy, refusal
-from scatter_client import Client, If, Lock, LockLostError, SessionLostError
+from scatter_client import Client, If, Lock, LockLostError, SessionLostError, UnavailableError, UnknownOutcomeError
 from scatter_client._clock import now
 from secure_cluster import SecureCluster, url
 
@@ -115,16 +115,18 @@ def test_a_retry_waits_only_for_the_rest_of_the_timeout(proxied: Client, proxy: 
 def test_an_outage_does_not_extend_the_timeout(connect: Connect, proxy: Proxy) -> None:
     proxy.plan = repeat(refusal(503, "not-ready", 40))
     with connect(proxy.url, attempt_timeout=30).session(1000) as session:
-        with pytest.raises(TimeoutError, match="not-ready"), session.lock("locks/a", timeout=1):
+        with pytest.raises(TimeoutError, match="not-ready") as raised, session.lock("locks/a", timeout=1):
             pass
+        assert isinstance(raised.value, UnavailableError)
         assert len(proxy.writes) == 1
 
 
 def test_a_timeout_in_doubt_frees_the_lock_and_keeps_the_session(proxied: Client, proxy: Proxy) -> None:
     proxy.plan = iter(["lose", refusal(503, "unavailable", 40)])
     with proxied.session(1000) as session:
-        with pytest.raises(TimeoutError, match="may have been applied"), session.lock("locks/a", timeout=0):
+        with pytest.raises(TimeoutError, match="may have been applied") as raised, session.lock("locks/a", timeout=0):
             pass
+        assert isinstance(raised.value, UnknownOutcomeError)
         until(lambda: proxied.get("locks/a") is None, "the release")
 
 

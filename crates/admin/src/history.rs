@@ -182,7 +182,7 @@ impl History {
 
     fn record_decision(&mut self, node: NodeId, decision: Decision, is_old: bool) {
         let kind = match decision.action.as_str() {
-            "change_members" => "members",
+            "change_members" | "demote" => "members",
             "transfer_leader" => "transfer-leader",
             "split" => "split",
             "merge" => "merge",

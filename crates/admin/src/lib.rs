@@ -18,6 +18,7 @@ mod request;
 mod response;
 mod routes;
 mod settings;
+mod shortfalls;
 mod state;
 mod status_poll;
 

@@ -1,11 +1,12 @@
 //! Cluster-wide Prometheus metrics. A background task polls the nodes, so the metrics do not depend on API traffic.
 
 use crate::cluster_view::json::{NODE_STATES, PROBLEM_KINDS};
+use crate::shortfalls::{Shortfalls, Worst};
 use crate::state::{Admin, Poll};
 use prometheus::Registry;
 use scatter_service::metrics::{SampledMetric, SamplingCollector};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The delay between two polls. More frequent polls would cost much and gain little: every poll contacts every node,
 /// and alerts wait a minute before they fire.
@@ -19,17 +20,19 @@ struct Totals {
     /// The duration of the poll, in seconds.
     duration: f64,
     groups: usize,
+    shortfall: Worst,
     problems: [usize; PROBLEM_KINDS.len()],
     nodes: [usize; NODE_STATES.len()],
 }
 
 impl Totals {
-    fn of(poll: &Poll) -> Self {
+    fn of(poll: &Poll, shortfalls: &mut Shortfalls) -> Self {
         let (ring, nodes) = (poll.view.ring(), poll.view.nodes().nodes);
         Self {
             at: poll.at_ms as f64 / 1000.0,
             duration: poll.duration.as_secs_f64(),
             groups: ring.groups.len(),
+            shortfall: shortfalls.observe(ring, Instant::now()),
             problems: PROBLEM_KINDS.map(|kind| ring.problems.iter().filter(|problem| problem.kind == kind).count()),
             nodes: NODE_STATES.map(|state| nodes.iter().filter(|node| node.state == state).count()),
         }
@@ -46,9 +49,10 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
     })?;
     tokio::spawn(async move {
         let poll = async {
+            let mut shortfalls = Shortfalls::default();
             loop {
                 admin.client.check_links();
-                let totals = Totals::of(&admin.poll().await);
+                let totals = Totals::of(&admin.poll().await, &mut shortfalls);
                 *last.lock().unwrap_or_else(PoisonError::into_inner) = totals;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -73,6 +77,16 @@ fn readings() -> Vec<SampledMetric<Totals>> {
             |poll: &Totals| labelled(&PROBLEM_KINDS, &poll.problems),
         ),
         SampledMetric::gauge("scatter_ring_groups", "Groups on the ring.", |poll: &Totals| poll.groups as f64),
+        SampledMetric::gauge(
+            "scatter_ring_missing_copies",
+            "Most live voters that any group lacks for policy.target_size.",
+            |poll: &Totals| poll.shortfall.copies as f64,
+        ),
+        SampledMetric::gauge(
+            "scatter_ring_missing_copies_seconds",
+            "Longest time for which one group has had fewer live voters than policy.target_size.",
+            |poll: &Totals| poll.shortfall.age.as_secs_f64(),
+        ),
         SampledMetric::gauges("scatter_ring_nodes", "Known nodes, by state.", "state", |poll: &Totals| {
             labelled(&NODE_STATES, &poll.nodes)
         }),

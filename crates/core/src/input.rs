@@ -239,6 +239,23 @@ pub enum Input {
         /// configuration is proposed then stays.
         is_repair: bool,
     },
+    /// A policy requests that voters become learners. They keep their data, and [`Input::ChangeMembers`] promotes them.
+    Demote {
+        /// The id for the reply.
+        request: RequestId,
+        /// The group's id.
+        group: GroupId,
+        /// The voters to demote.
+        nodes: Vec<NodeId>,
+        /// The expected configuration version; `None` accepts any.
+        version: Option<ConfigurationVersion>,
+    },
+    /// Abandons the group's membership change, unless its final configuration is proposed. Its learners stay, and their
+    /// copies continue.
+    InterruptChange {
+        /// The group's id.
+        group: GroupId,
+    },
     /// An operator or a policy requests a leadership transfer.
     TransferLeader {
         /// The id for the reply.

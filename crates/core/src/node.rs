@@ -318,6 +318,12 @@ impl Node {
                     leading.on_change_members(request, add, remove, version, is_repair, cx);
                 });
             }
+            Input::Demote { request, group, nodes, version } => {
+                self.leader_request(now, group, request, effects, |it, cx| it.on_demote(request, nodes, version, cx));
+            }
+            Input::InterruptChange { group } => {
+                self.with_replica(now, group, effects, |replica, cx| replica.if_leading(|it| it.interrupt_change(cx)));
+            }
             Input::TransferLeader { request, group, to } => {
                 self.leader_request(now, group, request, effects, |leading, cx| {
                     leading.on_transfer_request(request, to, cx)
@@ -626,6 +632,8 @@ fn from_outside(input: &Input) -> bool {
         | Input::Read { .. }
         | Input::MemberRead { .. }
         | Input::ChangeMembers { .. }
+        | Input::Demote { .. }
+        | Input::InterruptChange { .. }
         | Input::TransferLeader { .. }
         | Input::Reshape { .. }
         | Input::Recover { .. }
@@ -657,6 +665,7 @@ fn refuse_request(input: &Input, effects: &mut Effects) {
     | Input::Read { request, .. }
     | Input::MemberRead { request, .. }
     | Input::ChangeMembers { request, .. }
+    | Input::Demote { request, .. }
     | Input::TransferLeader { request, .. }
     | Input::Reshape { request, .. }
     | Input::Recover { request, .. }

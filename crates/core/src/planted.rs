@@ -492,6 +492,18 @@ bugs! {
     CopySizeUnchecked => "copy-size-unchecked",
     /// A snapshot may use the disk space that other incoming snapshots still need.
     ConcurrentCopiesIgnored => "concurrent-copies-ignored",
+    /// A snapshot chunk goes to the store before an earlier one has arrived.
+    ChunksStoredOnArrival => "chunks-stored-on-arrival",
+    /// A snapshot's receiver sends nothing while its window shrinks, so the sender unpins the snapshot.
+    ShrinkingWindowSilent => "shrinking-window-silent",
+    /// All incoming snapshots of a node may have several chunks in flight.
+    EveryWindowWide => "every-window-wide",
+    /// A request beyond the last chunk is answered as if the snapshot were gone, which unpins the log.
+    EmptyReadEndsCopy => "empty-read-ends-copy",
+    /// A receiver requests chunks ahead from a sender that may run an older release.
+    WindowBelowLevel => "window-below-level",
+    /// Reading the last chunk unpins a snapshot, although earlier chunks may be lost.
+    LastChunkUnpinsWindow => "last-chunk-unpins-window",
     /// A replica that missed a split delays installing a snapshot until this node has the child group's data, although
     /// the child group has removed this node.
     LostChildAwaited => "lost-child-awaited",
@@ -898,6 +910,30 @@ bugs! {
     DownSenderAwaited => "down-sender-awaited",
     /// A group forgets an expired lane without raising its evicted revision.
     LaneExpiredSilently => "lane-expired-silently",
+    /// A demotion may leave fewer than three voters.
+    DemotesBelowFloor => "demotes-below-floor",
+    /// A group demotes voters although members of an older release could lead it.
+    DemotesBelowLevel => "demotes-below-level",
+    /// Stopping voters are demoted although the voters that stay form no majority.
+    DemotesWithoutMajority => "demotes-without-majority",
+    /// A demotion waits until the running membership change has ended.
+    DemotionAwaitsCopy => "demotion-awaits-copy",
+    /// A voter that has applied a transfer's commit is demoted before the source knows the outcome.
+    WitnessDemoted => "witness-demoted",
+    /// A demotion may leave only quarantined voters.
+    LastGoodCopyDemoted => "last-good-copy-demoted",
+    /// The policies remove demoted members although their group lacks voters.
+    DemotedDiscarded => "demoted-discarded",
+    /// A replaced member is removed at once, although its node may only be restarting.
+    RestartNotAwaited => "restart-not-awaited",
+    /// A member that returns after its replacement does not get its vote back.
+    ReturnedStaysLearner => "returned-stays-learner",
+    /// A rejected membership change also removes the learners that existed before it.
+    RollbackDiscardsCopy => "rollback-discards-copy",
+    /// An unsafe recovery rejects survivors that do not vote.
+    RecoveryNeedsVoter => "recovery-needs-voter",
+    /// A repair chooses its nodes without regard to the group's learners.
+    LearnerNotReused => "learner-not-reused",
 }
 
 scatter_protocol::bug_switch!();

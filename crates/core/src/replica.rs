@@ -307,7 +307,7 @@ impl Replica {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let role = match &self.role {
             Role::Follower(follower) => {
-                let campaigns = self.state.is_voter().then_some(follower.election_at);
+                let campaigns = self.state.may_lead().then_some(follower.election_at);
                 Some(campaigns.map_or(self.state.membership_query_at, |at| at.min(self.state.membership_query_at)))
             }
             Role::Candidate(candidate) => Some(candidate.deadline.min(self.state.membership_query_at)),

@@ -1,5 +1,7 @@
 //! Tests of snapshot transfers that are slow or do not fit, and of the writes during a rebuild.
 
+mod windows;
+
 use crate::harness::network::{Fate, Rule};
 use crate::harness::{Cluster, address, config};
 use scatter_core::command::Outcome;
@@ -9,6 +11,7 @@ use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::Key;
 use scatter_core::rng::Rng;
 use scatter_core::store::{Read, Visit};
+use scatter_core::types::FeatureLevel;
 use scatter_core::{Config, Input};
 
 /// The approximate size of the data that [`filled`] writes.
@@ -25,9 +28,14 @@ fn random(seed: u64) -> String {
 
 /// Returns a cluster in which `A` leads `B` and `C`, and `D` is spare. The group has the keys `p/10` to `p/49`.
 fn filled(value: fn(u64) -> String) -> Cluster {
+    filled_at(FeatureLevel::FIRST, 4000, value)
+}
+
+fn filled_at(feature_level: FeatureLevel, snapshot_chunk_bytes: usize, value: fn(u64) -> String) -> Cluster {
     let mut cluster = Cluster::empty();
     for letter in "ABCD".chars() {
-        let small = Config { snapshot_chunk_bytes: 4000, log_memory_bytes: 0, log_retain_slots: 2, ..config(letter) };
+        let small =
+            Config { feature_level, snapshot_chunk_bytes, log_memory_bytes: 0, log_retain_slots: 2, ..config(letter) };
         cluster.add(letter, address(letter), if letter == 'D' { "" } else { "ABC" }, "ABC", small);
         cluster.start(letter);
     }

@@ -28,6 +28,8 @@
 //!
 //! transfer-leader A [G] B         transfers leadership from A to B
 //! change A [G] +D -B [repair]     adds D and removes B; a repair keeps B if B replies
+//! demote A [G] D E                turns the voters D and E into learners
+//! interrupt A [G]                 abandons the running membership change
 //! split A [G] POSITION            moves G's range from POSITION on to a new group
 //! merge A [G] SIDE                merges a neighbour into G
 //! repartition A [G] SIDE POSITION extends G into a neighbour's range, up to POSITION
@@ -62,6 +64,7 @@
 //! hint A G [G ..]                 gives the first group routing hints about the others
 //! trace all, trace changes        includes or omits repeated messages
 //! neighbours A [G]                prints the known neighbour loads and far links
+//! learners A [G]                  prints the learners that a repair can use
 //! reported A [G]                  prints the number of follower reads reported to A
 //! status                          prints the state of every replica
 //! ```
@@ -309,7 +312,8 @@ impl Runner {
             }
             [
                 "propose" | "fill" | "expiring" | "read" | "transfer-leader" | "change" | "split" | "merge"
-                | "repartition" | "recover" | "load" | "neighbours" | "hint" | "member-read" | "reported",
+                | "repartition" | "recover" | "load" | "neighbours" | "hint" | "member-read" | "reported" | "demote"
+                | "interrupt" | "learners",
                 node,
                 rest @ ..,
             ] => {
@@ -353,6 +357,14 @@ impl Runner {
             ("change", changes) => {
                 let with = |sign: char| changes.iter().filter_map(|it| it.strip_prefix(sign)).collect::<String>();
                 cluster.change_or_repair(node, group, (&with('+'), &with('-')), changes.contains(&"repair"));
+            }
+            ("demote", nodes) => cluster.demote(node, group, &nodes.concat()),
+            ("interrupt", []) => cluster.input(node, Input::InterruptChange { group }),
+            ("learners", []) => {
+                let found = cluster.process(node).node.replication(group);
+                let [all, ready] =
+                    [found.learners, found.with_data].map(|it| String::from_iter(it.into_iter().map(render::letter)));
+                cluster.record_group(node, group, format!("useful learners {{{all}}}, with data {{{ready}}}"));
             }
             ("split", [at]) => {
                 cluster.reshape(node, group, &label(), AdminOperation::Split { at: position(at) });

@@ -2,7 +2,8 @@
 
 use scatter_core::group::{Configuration, Descriptor, Member, Role};
 use scatter_core::policy::{
-    Budget, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, RoundTrips, Settings, Situation, decide,
+    Budget, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Replication, RoundTrips, Settings,
+    Situation, decide,
 };
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::rng::Rng;
@@ -29,6 +30,7 @@ fn cluster() -> Vec<NodeHint> {
         incoming: 0,
         leaders: 1,
         draining: false,
+        stopping: false,
         degraded: false,
         free_disk_bytes: 1 << 40,
         settings: Some(Settings::default().shared()),
@@ -56,6 +58,7 @@ fn first_reason(hints: &[NodeHint], size: u64) -> Option<&'static str> {
         session_permille: 0,
         work_permille: 0,
         busy: None,
+        replication: &Replication::default(),
         predecessor: itself,
         successor: itself,
         round_trips: &RoundTrips::default(),

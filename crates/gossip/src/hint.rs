@@ -29,6 +29,8 @@ impl Flags {
     pub const HOSTS: Self = Self(1 << 5);
     /// The node understands settings reports. Release 0.3.0 rejects a datagram that contains one.
     pub const SETTINGS: Self = Self(1 << 6);
+    /// The node is shutting down, and stays until its groups have demoted the voters that they can spare.
+    pub const STOPPING: Self = Self(1 << 7);
 
     /// The bits from this position upwards hold the node's feature level minus `FeatureLevel::FIRST`.
     const LEVEL_BIT: u32 = 16;

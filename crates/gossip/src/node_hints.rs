@@ -67,6 +67,7 @@ fn hint(node: &Node, capacity: u64, aliases: &BTreeMap<HostId, HostId>) -> NodeH
         incoming: load.incoming,
         leaders: load.leaders,
         draining: flags.has(Flags::DRAINING),
+        stopping: flags.has(Flags::STOPPING),
         degraded: node.announces(Flags::DEGRADED),
         free_disk_bytes: if flags.has(Flags::FULL) { 0 } else { load.free_disk_bytes },
         reported_at,

@@ -199,6 +199,10 @@ pub struct Driver {
     transfers: BTreeMap<GroupId, LeadershipTransfer>,
     /// The earliest time at which a stopping node looks again for groups that it leads.
     next_transfer_scan: Instant,
+    /// The time at which this node announced its shutdown, if its groups demote voters.
+    stop_announced_at: Option<Instant>,
+    /// True while a group needs this stopping node's vote for a demotion.
+    awaits_demotion: bool,
     /// The earliest time at which an unhealthy node retries its leadership transfers.
     next_unhealthy_transfer: Option<Instant>,
     catching_up: CatchUpTracker,
@@ -276,6 +280,8 @@ impl Driver {
             phase: Phase::Running,
             transfers: BTreeMap::new(),
             next_transfer_scan: Instant(0),
+            stop_announced_at: None,
+            awaits_demotion: false,
             next_unhealthy_transfer: None,
             catching_up,
             stalls: StallTracker::default(),
@@ -354,7 +360,7 @@ async fn serve(shared: &SharedDriver) -> ExitReason {
                 driver.step(Input::Tick);
             }
             if driver.phase > Phase::Running {
-                driver.transfer_leaderships();
+                driver.advance_shutdown();
             }
             driver.check_backlogs();
             driver.transfer_if_unhealthy();
@@ -366,7 +372,8 @@ async fn serve(shared: &SharedDriver) -> ExitReason {
             }
             if driver.phase == Phase::Stopping {
                 let by = *drained_by.get_or_insert_with(|| tokio::time::Instant::now() + TRANSFER_TIMEOUT);
-                if driver.pending.is_empty() && driver.transfers_completed() || tokio::time::Instant::now() >= by {
+                let is_done = driver.pending.is_empty() && driver.transfers_completed();
+                if (is_done || tokio::time::Instant::now() >= by) && !driver.awaits_demotion {
                     driver.submit_final_writes();
                     driver.leave_gossip();
                     return ExitReason::Shutdown;

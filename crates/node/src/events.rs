@@ -278,6 +278,17 @@ pub enum Event {
         /// The recipient of the reply.
         waiter: Waiter,
     },
+    /// A policy's request to turn voters into learners.
+    Demote {
+        /// The group.
+        group: GroupId,
+        /// The voters.
+        nodes: Vec<NodeId>,
+        /// The required configuration version.
+        version: ConfigurationVersion,
+        /// The recipient of the reply.
+        waiter: Waiter,
+    },
     /// A request for a leadership transfer.
     TransferLeader {
         /// The group.

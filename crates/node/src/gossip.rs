@@ -29,6 +29,8 @@ const TRIP_CHANGE_DIVISOR: u32 = 4;
 pub struct LocalStatus {
     /// True if the node is draining.
     pub draining: bool,
+    /// True if the node is shutting down, and may be demoted.
+    pub stopping: bool,
     /// True if the node has no disk space for client writes.
     pub full: bool,
     /// True if the node is degraded and should lose its work.
@@ -176,7 +178,12 @@ impl GossipState {
     ) {
         let mut flags =
             Flags::USAGE.with(Flags::DELAY_PROBES).with(Flags::HOSTS).with(Flags::SETTINGS).with_level(own.level);
-        for (flag, set) in [(Flags::DRAINING, own.draining), (Flags::FULL, own.full), (Flags::DEGRADED, own.degraded)] {
+        for (flag, set) in [
+            (Flags::DRAINING, own.draining),
+            (Flags::STOPPING, own.stopping),
+            (Flags::FULL, own.full),
+            (Flags::DEGRADED, own.degraded),
+        ] {
             flags = if set { flags.with(flag) } else { flags };
         }
         let mut is_changed = flags != self.profile.flags;
@@ -300,8 +307,16 @@ impl GossipState {
     pub fn leader_rank(&self, node: NodeId) -> (bool, bool) {
         self.gossip.node(node).map_or((false, true), |known| {
             let flags = known.profile().map(|profile| profile.flags).unwrap_or_default();
-            (info(known).state == NodeState::Alive && !flags.has(Flags::FULL), !flags.has(Flags::DEGRADED))
+            let is_able = info(known).state == NodeState::Alive && !flags.has(Flags::FULL);
+            (is_able && !flags.has(Flags::STOPPING), !flags.has(Flags::DEGRADED))
         })
+    }
+
+    /// Returns true if `node` has announced its shutdown.
+    #[must_use]
+    pub fn is_stopping(&self, node: NodeId) -> bool {
+        let profile = self.gossip.node(node).and_then(scatter_gossip::Node::profile);
+        profile.is_some_and(|profile| profile.flags.has(Flags::STOPPING))
     }
 
     /// Returns the nodes that were draining when they stopped.

@@ -43,6 +43,8 @@ pub struct PolicySettings {
     pub data_dir: PathBuf,
     /// True if a node counts as dead as soon as its host refuses a connection.
     pub trusts_refusals: bool,
+    /// The longest time for which a stopping node waits for demotions.
+    pub demotion_timeout: Duration,
 }
 
 /// A policy decision, recorded for the status page.
@@ -143,6 +145,7 @@ impl Host for LocalHost<'_> {
             bytes: replica.stats.bytes.load(Ordering::Relaxed),
             session_permille: replica.stats.session_permille.load(Ordering::Relaxed),
             busy: self.node.busy(group),
+            replication: self.node.replication(group),
             neighbour_loads: self.node.neighbour_loads(group, self.now),
         })
     }
@@ -176,6 +179,8 @@ pub struct PolicyRunner {
     pub poll_interval: Duration,
     /// See [`PolicySettings::trusts_refusals`].
     pub trusts_refusals: bool,
+    /// See [`PolicySettings::demotion_timeout`].
+    pub demotion_timeout: Duration,
     capacity: u64,
     absence_file: AbsenceFile,
 }
@@ -190,8 +195,8 @@ impl PolicyRunner {
         let absence_file = AbsenceFile::open(&settings.data_dir);
         let mut runner = Runner::new(settings.policy, interval, seed);
         runner.absences = Absences::restore(absence_file.stored());
-        let PolicySettings { trusts_refusals, capacity, .. } = settings;
-        Self { runner, poll_interval, trusts_refusals, capacity, absence_file }
+        let PolicySettings { trusts_refusals, demotion_timeout, capacity, .. } = settings;
+        Self { runner, poll_interval, trusts_refusals, demotion_timeout, capacity, absence_file }
     }
 
     /// See [`PolicySettings::capacity`].
@@ -248,7 +253,7 @@ impl PolicyRunner {
 
 /// Executes a policy command in the same way as an admin operation. Returns the outcome and its description.
 pub async fn execute(serving: &Arc<ServingState>, inbox: &Inbox, command: GroupCommand) -> (Outcome, String) {
-    let is_change = matches!(command.command, Command::ChangeMembers { .. });
+    let is_change = matches!(command.command, Command::ChangeMembers { .. } | Command::Demote { .. });
     let (reply, answer) = tokio::sync::oneshot::channel();
     let waiter = Waiter::task(reply, Duration::ZERO);
     match event(serving, command, waiter).await {
@@ -283,6 +288,7 @@ async fn event(
             let add = add.into_iter().map(|(node, address)| NewMember { node, address }).collect();
             return Ok(Event::ChangeMembers { group, add, remove, version: Some(version), is_repair, waiter });
         }
+        Command::Demote { nodes, version } => return Ok(Event::Demote { group, nodes, version, waiter }),
         Command::TransferLeader { to } => return Ok(Event::TransferLeader { group, to: Some(to), waiter }),
         Command::Merge => (AdminOperation::Transfer { from: Side::Successor, boundary: None }, None),
         Command::Cut { boundary, from, range_version } => {
@@ -311,6 +317,7 @@ async fn midpoint(serving: &Arc<ServingState>, replica: Arc<ReplicaView>) -> Res
 pub fn action_name(action: &Action) -> &'static str {
     match action {
         Action::ChangeMembers { .. } => "change_members",
+        Action::Demote { .. } => "demote",
         Action::TransferLeader { .. } => "transfer_leader",
         Action::Split { .. } => "split",
         Action::Merge { .. } => "merge",

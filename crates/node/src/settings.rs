@@ -473,6 +473,7 @@ impl NodeSettings {
             max_replicas_per_node: policy.max_replicas_per_node,
             replace_dead_after,
             shrink_after: defaults.shrink_after.max(replace_dead_after * SHRINK_DELAY_FACTOR),
+            demotes: policy.short_lived_nodes,
             reserved_disk_bytes: policy.reserved_disk_bytes,
             max_incoming_per_node: policy.max_incoming_per_node,
             split_bytes: policy.split_bytes,
@@ -496,6 +497,7 @@ impl NodeSettings {
             cpu_millicores,
             data_dir: self.node.data_dir.clone(),
             trusts_refusals: policy.short_lived_nodes,
+            demotion_timeout: Duration::from_millis(self.http.drain_ms),
         }
     }
 

@@ -346,6 +346,7 @@ fn detail(action: &Action) -> Value {
             let add: Vec<NodeId> = add.iter().map(|(node, _)| *node).collect();
             json!({ "add": names(&add), "remove": names(remove) })
         }
+        Action::Demote { nodes } => json!({ "demote": names(nodes) }),
         Action::TransferLeader { to } => json!({ "to": to.to_string() }),
         Action::Split { by } => json!({ "by": measure(*by) }),
         Action::Merge { successor } => json!({ "successor": successor.to_string() }),

@@ -138,6 +138,13 @@ impl World {
     /// Destroys a few adjacent records of a random host, unless that could destroy a group's last good copy.
     fn damage_block(&mut self) {
         let host = self.damage.random.index(self.hosts.len());
+        if !self.has_last_good_copy(host) {
+            self.damage_records(host);
+        }
+    }
+
+    /// Destroys a few adjacent records of a host.
+    pub(crate) fn damage_records(&mut self, host: usize) {
         let (store, mut keys) = (self.hosts[host].disk.store.clone(), Vec::new());
         // The scan begins after the host's earlier damage, or ends at it.
         let start = store.lost_spans().into_iter().map(|(_, end)| end).max().unwrap_or_else(|| b"T".to_vec());
@@ -145,7 +152,7 @@ impl World {
             keys.push(key.to_vec());
             Visit::Continue
         });
-        if keys.is_empty() || self.has_last_good_copy(host) {
+        if keys.is_empty() {
             return;
         }
         let first = self.damage.random.index(keys.len());

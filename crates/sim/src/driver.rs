@@ -335,6 +335,8 @@ fn kind_of(input: &Input) -> u64 {
         Input::PeerDown { .. } => 29,
         Input::Withdraw { .. } => 30,
         Input::Quarantined { .. } => 40,
+        Input::Demote { .. } => 41,
+        Input::InterruptChange { .. } => 42,
     }
 }
 

@@ -10,6 +10,7 @@ use scatter_core::entry::DiskSpace;
 use scatter_core::group::Link;
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
+use scatter_core::policy::NodeHint;
 use scatter_core::ring::routing::RoutingTable;
 use scatter_core::types::{GroupId, NodeId};
 use scatter_gossip::{Flags, Gossip, Identity, Profile, ZoneRoundTrip};
@@ -33,7 +34,10 @@ impl World {
         if shortages.any(|shortage| shortage.must_move) {
             flags = flags.with(Flags::DRAINING).with(Flags::DEGRADED);
         }
-        if self.hosts[host].draining {
+        if self.is_stopping(host) && rules.settings.demotes {
+            flags = flags.with(Flags::STOPPING);
+        }
+        if self.hosts[host].draining || self.is_stopping(host) {
             flags = flags.with(Flags::DRAINING);
         }
         if self.hosts[host].disk_space < DiskSpace::Enough {
@@ -46,6 +50,15 @@ impl World {
         };
         let trips = if rules.round_trips { (0..rules.zones).map(far).collect() } else { Vec::new() };
         Profile { http_address: String::new(), zone, flags, trips }
+    }
+
+    /// Returns what a host knows about the nodes.
+    pub(crate) fn hints_at(&self, host: usize) -> Vec<NodeHint> {
+        let gossip = self.hosts[host].process.as_ref().and_then(|process| process.gossip.as_ref());
+        gossip
+            .zip(self.plan.policies.as_ref())
+            .map(|(gossip, rules)| gossip.node_hints(rules.capacity))
+            .unwrap_or_default()
     }
 
     /// Handles a gossip timer event: ticks the engine if its deadline has passed.

@@ -1,6 +1,7 @@
 //! The invariants that the simulator checks during a run. `docs/internals/invariants.md` describes each one under the
 //! same number, such as I9.
 
+mod demotions;
 mod far_links;
 mod host;
 mod observer;

@@ -58,6 +58,9 @@ struct Run {
     /// Add no policies, damage or admission control to the profile.
     #[arg(long)]
     plain: bool,
+    /// Skip the seeds whose plans have no demotions.
+    #[arg(long)]
+    demotions: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -146,6 +149,7 @@ fn run_seeds(arguments: &Run) -> bool {
     print_line(&format!("seeds {from} to {}", from + arguments.seeds - 1));
     let bar = progress_bar(arguments.seeds);
     let next = AtomicU64::new(from);
+    let (passed, demoting) = (AtomicU64::new(0), AtomicU64::new(0));
     let (rebuilds, losses) = (AtomicU64::new(0), AtomicU64::new(0));
     let stop = AtomicBool::new(false);
     let failed: Mutex<Vec<Report>> = Mutex::new(Vec::new());
@@ -159,8 +163,14 @@ fn run_seeds(arguments: &Run) -> bool {
                     if seed >= from + arguments.seeds {
                         break;
                     }
-                    let report = run_plan(draw(seed, arguments.profile), false);
+                    let plan = draw(seed, arguments.profile);
                     bar.inc(1);
+                    if arguments.demotions && !plan.demotes() {
+                        continue;
+                    }
+                    let report = run_plan(plan, false);
+                    passed.fetch_add(report.failure.is_none().into(), Ordering::Relaxed);
+                    demoting.fetch_add((report.demotions > 0).into(), Ordering::Relaxed);
                     rebuilds.fetch_add(report.rebuilds as u64, Ordering::Relaxed);
                     losses.fetch_add(report.has_excused_loss.into(), Ordering::Relaxed);
                     if let Ok(mut totals) = totals.lock() {
@@ -190,6 +200,7 @@ fn run_seeds(arguments: &Run) -> bool {
     let (events, answered, seconds, cuts, coordination) = totals.into_inner().unwrap_or_default();
     print_line(&format!("{events} events, {answered} answered operations, {seconds} virtual seconds"));
     print_line(&format!("{rebuilds:?} rebuilds; {losses:?} runs ended early with an excused loss"));
+    print_line(&format!("{demoting:?} runs demoted a voter"));
     if cuts.requested > 0 {
         print_line(&cuts.to_string());
     }
@@ -202,7 +213,7 @@ fn run_seeds(arguments: &Run) -> bool {
         print_line(&format!("replay: {}{}", replay(report), if arguments.plain { " --plain" } else { "" }));
     }
     if failed.is_empty() {
-        print_line(&format!("{} seeds passed", arguments.seeds));
+        print_line(&format!("{passed:?} seeds passed"));
     }
     failed.is_empty()
 }

@@ -15,6 +15,7 @@ mod operator;
 mod power;
 mod sequences;
 pub mod steps;
+mod stops;
 mod triggers;
 
 pub use actions::{Action, LeaseHazard};
@@ -42,7 +43,7 @@ pub struct Nemesis {
     gap: Time,
     /// True once random fault injection has ended.
     pub stopped: bool,
-    /// True while the script of the `copies` profile chooses all faults itself.
+    /// True while a script chooses all faults itself.
     pub(crate) is_paused: bool,
     /// The initial members whose disks were wiped during bootstrap, each with the time of the wipe. After such a wipe,
     /// bootstrap may never complete.
@@ -115,6 +116,10 @@ pub struct Nemesis {
     confirmed: BTreeMap<GroupId, ConfigurationVersion>,
     /// Drops all snapshot chunks to this host.
     pub(crate) drop_snapshots_to: Option<usize>,
+    /// The hosts whose incoming copies do not finish, because their snapshot chunks are dropped.
+    pub(crate) endless_copies: BTreeSet<usize>,
+    /// The epoch of each host's last process that received a SIGTERM.
+    stopping: BTreeMap<usize, u64>,
     /// Drops all catch-up entries to this host.
     pub(crate) drop_catch_up_to: Option<usize>,
     /// True if heartbeat set proposals are dropped.
@@ -137,7 +142,7 @@ impl Nemesis {
             faults: plan.faults.clone(),
             gap: plan.fault_gap,
             stopped: false,
-            is_paused: plan.profile == Profile::Copies,
+            is_paused: matches!(plan.profile, Profile::Copies | Profile::ShortLived),
             wiped_in_bootstrap: Vec::new(),
             replaced: Vec::new(),
             requested: Vec::new(),
@@ -170,6 +175,8 @@ impl Nemesis {
             armed_change: None,
             confirmed: BTreeMap::new(),
             drop_snapshots_to: None,
+            endless_copies: BTreeSet::new(),
+            stopping: BTreeMap::new(),
             drop_catch_up_to: None,
             drop_heartbeat_sets: false,
             read_index_only: None,

@@ -24,6 +24,11 @@ pub struct Topology {
 }
 
 impl Topology {
+    /// Returns a topology in which each host has its own machine and a large disk.
+    pub(crate) fn uniform(hosts: usize) -> Self {
+        Self { machines: hosts, disk_bytes: vec![LARGE_DISK_BYTES; hosts], misconfigured: None }
+    }
+
     pub(crate) fn draw(random: &mut Random, hosts: usize, zones: usize, data_bytes: u64) -> Self {
         let machines = if zones == 0 { 2 + random.index(hosts - 1) } else { zones * (1 + random.index(2)) };
         let disk =
@@ -84,7 +89,7 @@ impl World {
         self.hosts[host].process.iter_mut().for_each(|process| process.node.note_spare_bytes(spare));
     }
 
-    fn hosts_of(&self, nodes: &[NodeId]) -> Vec<usize> {
+    pub(crate) fn hosts_of(&self, nodes: &[NodeId]) -> Vec<usize> {
         nodes.iter().filter_map(|node| self.directory.get(node).copied()).collect()
     }
 
@@ -102,8 +107,11 @@ impl World {
         let after: Vec<NodeId> = staying.chain(add.iter().map(|(node, _)| *node)).collect();
         let (before, after) = (self.hosts_of(&before), self.hosts_of(&after));
         let replaces_dead = matches!(proposal.reason, Reason::MemberLost { .. } | Reason::MemberSuperseded { .. });
-        let is_repair =
-            replaces_dead || matches!(proposal.reason, Reason::BelowTarget { .. } | Reason::Draining { .. });
+        let is_repair = replaces_dead
+            || matches!(
+                proposal.reason,
+                Reason::BelowTarget { .. } | Reason::Draining { .. } | Reason::MemberReturned { .. }
+            );
         let least = if replaces_dead { rules.settings.min_size } else { rules.settings.target_size };
         let keeps_spread = is_repair || rules.crowding(&after) <= rules.crowding(&before);
         require(140, after.len() >= least.min(before.len()) && keeps_spread, || {

@@ -14,6 +14,7 @@ mod degraded;
 mod faults;
 mod overload;
 mod ranges;
+mod short_lived;
 mod transactions;
 
 pub use coordination::CoordinationPlan;
@@ -129,6 +130,8 @@ profiles! {
     Overload => "overload", 1;
     /// Blocks of the data stores are damaged, and the replicas are rebuilt.
     Damage => "damage", 3;
+    /// A story about demotions, followed by faults that often take several voters at once.
+    ShortLived => "short-lived", 4;
     /// A mix of nearly all fault kinds.
     Everything => "everything", 14;
 }
@@ -245,6 +248,8 @@ pub enum Fault {
     /// A host becomes the leader of all its groups, and requests leases longer than the lease duration that its peers
     /// have recorded on disk. The peers' disks are slow during this fault.
     LongerLease,
+    /// Two or three voters of a group stop or fail together.
+    Reclaim,
 }
 
 /// The speed of a host's disk and applier.
@@ -369,6 +374,7 @@ impl Plan {
             Profile::Degraded => degraded::draw(plan_seed),
             Profile::Copies => copies::draw(plan_seed),
             Profile::Damage => damage::draw(plan_seed),
+            Profile::ShortLived => short_lived::draw(plan_seed),
             Profile::Overload => overload::draw(plan_seed),
             _ => Self::basic(plan_seed, profile),
         };
@@ -464,6 +470,12 @@ impl Plan {
         crate::scenarios::draw(&mut plan);
         plan.client_timeout = plan.client_timeout.max(plan.longest_queue());
         plan
+    }
+
+    /// Returns true if the policies demote lost and stopping voters.
+    #[must_use]
+    pub fn demotes(&self) -> bool {
+        self.policies.as_ref().is_some_and(|rules| rules.settings.demotes)
     }
 
     /// Returns true if the run has transaction clients.

@@ -181,6 +181,7 @@ impl Host for SimulatedHost<'_> {
             keys: state.estimated_keys(),
             bytes: state.estimated_bytes(),
             session_permille: applier.machine(group)?.transactions().sessions().fill_permille(),
+            replication: node.replication(group),
             busy: node.busy(group),
             neighbour_loads: node.neighbour_loads(group, self.now),
         })
@@ -249,21 +250,26 @@ impl World {
         });
         self.report_spare_bytes(host);
         self.update_gossip(host);
-        if self.policies_stopped {
+        if self.policies_stopped || self.is_stopping(host) {
             return Ok(());
         }
-        let decisions = self.with_runner(host, &rules, |runner, process, now| {
-            let hints = process.gossip.as_ref().map(|gossip| gossip.node_hints(rules.capacity)).unwrap_or_default();
+        let hints = self.hints_at(host);
+        let polled = self.with_runner(host, &rules, |runner, process, now| {
             runner.absences.observe(now, process.node.members(), &hints);
             let others = hints.iter().map(|hint| hint.node).filter(|_| rules.round_trips);
             let round_trips = round_trips(process.node.id(), others);
-            runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips)
+            (runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips), runner.take_interruptions())
         });
-        for Decision { group, proposal, command } in decisions.unwrap_or_default() {
+        let (decisions, interruptions) = polled.unwrap_or_default();
+        for group in interruptions {
+            self.input(host, Input::InterruptChange { group })?;
+        }
+        for Decision { group, proposal, command } in decisions {
             let text = || format!("host {host}: policy for {group}: {:?}: {}", proposal.action, proposal.reason);
             self.note([29, host as u64, group.0], text);
             if let Some(command) = command {
                 self.check_placement(host, group, &proposal)?;
+                self.check_demotion_policy(host, group, &proposal)?;
                 self.submit_command(host, group, command)?;
             }
         }
@@ -299,24 +305,21 @@ impl World {
     fn submit_command(&mut self, host: usize, group: GroupId, command: Command) -> CheckResult {
         let (operation, range_version) = match command {
             Command::ChangeMembers { add, remove, version, is_repair } => {
-                if let Some(configuration) = self.observer.configuration(group) {
-                    let (leaving, mut set): (Vec<_>, Vec<_>) =
-                        voters(configuration).into_iter().partition(|node| remove.contains(node));
-                    set.extend(add.iter().map(|(node, _)| *node));
-                    // A repair keeps any of the leaving voters that return.
-                    let mut sets = vec![set];
-                    for node in leaving.into_iter().filter(|_| is_repair) {
-                        sets.extend(sets.clone().into_iter().map(|set| [set, vec![node]].concat()));
-                    }
-                    for set in sets {
-                        self.record_requested_voters(group, set);
-                    }
-                }
+                // A repair keeps any of the leaving voters that return.
+                self.record_change(group, &add, &remove, is_repair);
                 let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: true }) else {
                     return Ok(());
                 };
                 let version = Some(version);
                 return self.input(host, Input::ChangeMembers { request, group, add, remove, version, is_repair });
+            }
+            Command::Demote { nodes, version } => {
+                // The witnesses of a range transfer keep their votes.
+                self.record_change(group, &[], &nodes, true);
+                let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: true }) else {
+                    return Ok(());
+                };
+                return self.input(host, Input::Demote { request, group, nodes, version: Some(version) });
             }
             Command::TransferLeader { to } => {
                 let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {
@@ -337,6 +340,21 @@ impl World {
             return Ok(());
         };
         self.input(host, Input::Reshape { request, group, operation, range_version, source: None })
+    }
+
+    /// Tells the fault model which voters a change can result in. With `may_keep`, any of `remove` may stay.
+    fn record_change(&mut self, group: GroupId, add: &[(NodeId, String)], remove: &[NodeId], may_keep: bool) {
+        let Some(configuration) = self.observer.configuration(group) else { return };
+        let (leaving, mut set): (Vec<_>, Vec<_>) =
+            voters(configuration).into_iter().partition(|node| remove.contains(node));
+        set.extend(add.iter().map(|(node, _)| *node));
+        let mut sets = vec![set];
+        for node in leaving.into_iter().filter(|_| may_keep) {
+            sets.extend(sets.clone().into_iter().map(|set| [set, vec![node]].concat()));
+        }
+        for set in sets {
+            self.record_requested_voters(group, set);
+        }
     }
 
     fn position_of(&self, host: usize, boundary: Boundary) -> Option<Position> {

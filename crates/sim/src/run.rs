@@ -5,6 +5,7 @@ use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::linearizability;
 use crate::nemesis::steps::StepFault;
 use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
+use crate::scenarios::Scenario;
 use crate::txn::{CoordinationCounts, CutCounts};
 use crate::world::{Event, World};
 use scatter_core::group::{Configuration, Role, kv};
@@ -43,6 +44,8 @@ pub struct Report {
     pub agreed_checks: usize,
     /// The number of quarantined replicas that were rebuilt.
     pub rebuilds: usize,
+    /// The number of decided configurations that demote voters.
+    pub demotions: usize,
     /// True if the run ended early, because undetected damage or a fault left a group without a good copy.
     pub has_excused_loss: bool,
     /// The results of the watch and session clients.
@@ -100,6 +103,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
         agreed_checks: world.checks.agreed.len(),
         rebuilds: world.damage.rebuilds,
+        demotions: world.observer.demotions,
         has_excused_loss: world.damage.has_excused_loss,
         shed_writes: world.workload.shed.unwrap_or_default(),
         cuts: world.txn.cuts.counts,
@@ -120,6 +124,9 @@ fn run_phases(world: &mut World) -> CheckResult {
     }
     if world.plan.profile == Profile::Copies {
         world.run_copies(begin)?;
+    }
+    if let Some(Scenario::Repair(story)) = world.plan.scenario {
+        world.run_story(story)?;
     }
     world.run_until(world.plan.duration)?;
     world.heal()?;

@@ -18,6 +18,7 @@ mod lost_heartbeat_set;
 mod member_reads;
 mod missed_operations;
 mod outdated_request;
+mod repair;
 mod selection;
 mod setup;
 mod size_estimate;
@@ -28,6 +29,7 @@ mod surplus;
 mod trio;
 mod undelivered_decision;
 
+pub use repair::Story;
 pub(crate) use selection::draw;
 
 use crate::history::Time;
@@ -241,6 +243,8 @@ pub enum Scenario {
     SessionOutage,
     /// A burst leaves too many idempotency records. Then all writes end, the disks fill up, and the leader restarts.
     Surplus,
+    /// A story of the `short-lived` profile, which runs before the faults.
+    Repair(Story),
 }
 
 impl World {
@@ -250,7 +254,7 @@ impl World {
     /// Returns the first invariant violation.
     pub(crate) fn run_scenario(&mut self) -> CheckResult {
         match self.plan.scenario {
-            None => Ok(()),
+            None | Some(Scenario::Repair(_)) => Ok(()),
             Some(Scenario::ExpiryUnderLoad) => self.expire_under_load(),
             Some(Scenario::MemberDownDuringTransfer) => self.keep_source_sealed(),
             Some(Scenario::MemberDownBeforeTransfer) => self.transfer_with_member_down(),

@@ -7,7 +7,7 @@ use scatter_sim::nemesis::steps::{FailureMode, Step};
 use scatter_sim::plan::{Fault, PLAN_SEEDS, Plan, Profile};
 use scatter_sim::releases::Releases;
 use scatter_sim::run::{catch_panics, run, run_plan};
-use scatter_sim::scenarios::Scenario;
+use scatter_sim::scenarios::{Scenario, Story};
 use scatter_sim::txn::{CoordinationCounts, CutCounts};
 use std::collections::BTreeSet;
 
@@ -108,6 +108,32 @@ fn policies_damage_and_admission_meet_in_every_profile() {
     let has = |profile, fault| Plan::draw(1, Some(profile)).faults.contains(&fault);
     assert!(has(Profile::Copies, Fault::Crash) && has(Profile::Copies, Fault::Partition));
     assert!(has(Profile::Damage, Fault::Members) && has(Profile::Damage, Fault::Wipe));
+}
+
+#[test]
+fn every_repair_story_passes() {
+    catch_panics();
+    for (seed, story) in (0..).zip(Story::ALL) {
+        let plan = Plan { duration: 0, ..Plan::plain(seed, Some(Profile::ShortLived)) };
+        assert_eq!(plan.scenario, Some(Scenario::Repair(story)));
+        assert_eq!(run_plan(plan, false).failure, None, "{story:?}");
+    }
+}
+
+#[test]
+fn demotions_meet_the_other_mechanisms() {
+    catch_panics();
+    let plans = (1..=2_000).map(|seed| Plan::draw(seed, None));
+    let plans: Vec<Plan> = plans.filter(|plan| plan.demotes() && plan.profile != Profile::ShortLived).collect();
+    assert!(plans.len() >= 240, "{}", plans.len());
+    let demotes_with = |has: fn(&Plan) -> bool| {
+        plans.iter().filter(|plan| has(plan)).any(|plan| run_plan(plan.clone(), false).demotions > 0)
+    };
+    assert!(demotes_with(|plan| plan.faults.contains(&Fault::Split) && plan.faults.contains(&Fault::Merge)));
+    assert!(demotes_with(|plan| plan.faults.contains(&Fault::Disaster)));
+    assert!(demotes_with(|plan| plan.has_damage));
+    assert!(demotes_with(Plan::has_cuts));
+    assert!(demotes_with(|plan| plan.releases.oldest < plan.releases.newest));
 }
 
 #[test]

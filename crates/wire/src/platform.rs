@@ -106,6 +106,10 @@ mod tests {
                     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
                     let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
                     set_user_timeout(&stream, Duration::from_secs(1)).unwrap();
+                    let buffer = || socket2::SockRef::from(&stream).send_buffer_size().unwrap();
+                    let before = buffer();
+                    widen_send_buffer(&stream).unwrap();
+                    assert!(buffer() >= before);
                     assert!(round_trip(&stream).is_none_or(|measured| measured.minimum <= measured.smoothed));
                 }
             }

@@ -114,25 +114,49 @@ tests:
       - eval_time: 2m
         alertname: ScatterRingGap
         exp_alerts: []
-  - name: "ScatterUnderReplicated: a dead node is not replaced"
+  - name: "ScatterUnderReplicated: a dead node is not replaced, while other nodes keep starting"
     interval: 15s
     input_series:
-      - {series: 'scatter_problems{scatter_cluster="a", kind="under_replicated"}', values: '3x80'}
-      - {series: 'process_start_time_seconds{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '-86400x80'}
+      - {series: 'scatter_ring_missing_copies{scatter_cluster="a"}', values: '1x80'}
+      - {series: 'scatter_ring_missing_copies_seconds{scatter_cluster="a"}', values: '0+15x80'}
+      - {series: 'process_start_time_seconds{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '0+15x80'}
     alert_rule_test:
+      - eval_time: 9m
+        alertname: ScatterUnderReplicated
+        exp_alerts: []
       - eval_time: 11m
         alertname: ScatterUnderReplicated
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: 3 groups lack a voter"
-              description: Another failure may stop these groups. Spare nodes replace dead members after five minutes.
+              summary: "a: a group lacks 1 of its copies"
+              description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
               runbook_url: "docs/runbooks.md#under-replicated"
-  - name: "ScatterUnderReplicated does not fire: a dead node is replaced after six minutes"
+  - name: "ScatterUnderReplicated: a group stays shrunken for four minutes"
     interval: 15s
     input_series:
-      - {series: 'scatter_problems{scatter_cluster="a", kind="under_replicated"}', values: '3x24 0x50'}
-      - {series: 'process_start_time_seconds{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '-86400x80'}
+      - {series: 'scatter_ring_missing_copies{scatter_cluster="a"}', values: '2x16 0x8'}
+      - {series: 'scatter_ring_missing_copies_seconds{scatter_cluster="a"}', values: '0+15x16 0x8'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: ScatterUnderReplicated
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: ScatterUnderReplicated
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, severity: warning}
+            exp_annotations:
+              summary: "a: a group lacks 2 of its copies"
+              description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
+              runbook_url: "docs/runbooks.md#under-replicated"
+      - eval_time: 5m
+        alertname: ScatterUnderReplicated
+        exp_alerts: []
+  - name: "ScatterUnderReplicated does not fire: one group after another is repaired in six minutes"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_ring_missing_copies{scatter_cluster="a"}', values: '1x80'}
+      - {series: 'scatter_ring_missing_copies_seconds{scatter_cluster="a"}', values: '0+15x24 0+15x24 0+15x24'}
     alert_rule_test:
       - eval_time: 11m
         alertname: ScatterUnderReplicated

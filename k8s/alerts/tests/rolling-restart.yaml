@@ -7,6 +7,8 @@ tests:
     interval: 15s
     input_series:
       - {series: 'scatter_problems{scatter_cluster="a", kind="under_replicated"}', values: '0x7 4x59 0x60'}
+      - {series: 'scatter_ring_missing_copies{scatter_cluster="a"}', values: '0x7 1x59 0x60'}
+      - {series: 'scatter_ring_missing_copies_seconds{scatter_cluster="a"}', values: '0x7 0+15x19 0+15x19 0+15x19 0x60'}
       - {series: 'scatter_problems{scatter_cluster="a", kind="unreachable"}', values: '0x7 1x59 0x60'}
       - {series: 'scatter_problems{scatter_cluster="a", kind="no_leader"}', values: '0x7 1 0 0 0 1 0x100'}
       - {series: 'scatter_problems{scatter_cluster="a", kind="no_majority"}', values: '0x120'}

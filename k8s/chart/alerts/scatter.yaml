@@ -47,15 +47,18 @@ groups:
           runbook_url: docs/runbooks.md#ring-gap
 
       - alert: ScatterUnderReplicated
+        # One copy may be missing for ten minutes, which covers a restart or a replacement. Node starts do not silence
+        # this rule, because short-lived nodes start all the time.
         expr: |
-          max by (scatter_cluster) (scatter_problems{kind="under_replicated"}) > 0
-          unless on (scatter_cluster)
-            time() - max by (scatter_cluster) (process_start_time_seconds{job="scatter-node"}) < 300
-        for: 10m
+          max by (scatter_cluster) (
+            scatter_ring_missing_copies > 1
+            or (scatter_ring_missing_copies and scatter_ring_missing_copies_seconds > 480)
+          )
+        for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: {{ $value }} groups lack a voter"
-          description: Another failure may stop these groups. Spare nodes replace dead members after five minutes.
+          summary: "{{ $labels.scatter_cluster }}: a group lacks {{ $value }} of its copies"
+          description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
           runbook_url: docs/runbooks.md#under-replicated
 
       - alert: ScatterStuckOperation

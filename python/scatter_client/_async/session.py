@@ -6,7 +6,16 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from .._clock import deadline_after, now
-from .._errors import LockLostError, RefusedError, ScatterError, SessionLostError, UnavailableError, UnknownOutcomeError
+from .._errors import (
+    LockLostError,
+    RefusedError,
+    ScatterError,
+    SessionLostError,
+    UnavailableError,
+    UnavailableTimeoutError,
+    UnknownOutcomeError,
+    UnknownOutcomeTimeoutError,
+)
 from .._rows import Data, milliseconds, query, to_bytes, to_text
 from .._session import Lock
 from .._steps import Op
@@ -91,7 +100,9 @@ class AsyncSession:
                     if attempts.may_have_applied():
                         limits = Limits(self._transport.timeout, self._transport.attempt_timeout, self._trusted_time)
                         self._transport.scheduler.spawn("scatter-clean-up", partial(self._or_give_up, withdraw, limits))
-                    raise TimeoutError(f"the lock {key!r} was not acquired in time: {error}") from error
+                    is_known = isinstance(error, UnavailableError)
+                    kind = UnavailableTimeoutError if is_known else UnknownOutcomeTimeoutError
+                    raise kind(f"the lock {key!r} was not acquired in time: {error}") from error
                 if attempts.may_have_applied():
                     self._give_up(f"the request for the lock {key!r} has an unknown outcome")
                 raise

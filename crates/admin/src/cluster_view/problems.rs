@@ -25,8 +25,8 @@ impl ClusterView {
         self
     }
 
-    /// Reports the groups that have fewer voters than `target_size` although more nodes are available. A cluster that
-    /// is simply smaller than the target has no problem.
+    /// Reports the groups that have fewer voters than `target_size` although they have learners, as after a demotion,
+    /// or more nodes are available. A cluster that is simply smaller than the target has no problem.
     #[must_use]
     pub fn with_target_size(mut self, target_size: Option<usize>) -> Self {
         self.ring.target_size = target_size;
@@ -34,9 +34,11 @@ impl ClusterView {
         let usable = self.survey.descriptions.values().filter(|known| known.node.state == NodeState::Alive).count();
         let too_small = |descriptor: &Descriptor| {
             let (group, (reachable, voters)) = (descriptor.group, self.reachable_voters(descriptor));
+            let members = descriptor.configuration.members.len();
             // A group with an unreachable voter is already reported.
-            (reachable == voters && voters < target.min(usable)).then(|| {
-                let text = format!("group {group} has only {voters} of {target} voters, but more nodes are available");
+            (reachable == voters && voters < target.min(usable.max(members))).then(|| {
+                let outlook = if usable > voters { "but more nodes are available" } else { "and no node is spare" };
+                let text = format!("group {group} has only {voters} of {target} voters, {outlook}");
                 Problem { group: Some(group.to_string()), ..problem("under_replicated", text) }
             })
         };

@@ -66,8 +66,8 @@ impl ClusterView {
                 let hosts = || self.hosts(*node, other.group);
                 !lost.contains(node) && !self.is_gone(*node) && hosts().unwrap_or(true)
             };
-            let voters = || other.configuration.voters().map(|member| member.node);
-            let lives = voters().filter(counts).count() >= other.configuration.majority();
+            let voters = other.configuration.voters().map(|member| member.node);
+            let lives = voters.filter(counts).count() >= other.configuration.majority();
             let overlaps = other.range.overlaps(range);
             if overlaps || local_ranges.iter().any(|local_ranges| other.range.overlaps(local_ranges)) {
                 claims.push(Claim::of(other.link(), lives));
@@ -78,7 +78,7 @@ impl ClusterView {
             let has_data = || {
                 let had_later = |replica: &ReplicaInfo| replica.applied > Slot(0) && replica.range_version > known;
                 self.replicas(other.group)
-                    .any(|(host, replica)| had_later(replica) && voters().any(|node| node == host))
+                    .any(|(host, replica)| had_later(replica) && other.configuration.member(host).is_some())
             };
             if !lives && overlaps && other.range_version >= known && has_data() {
                 return Err(other.group);

@@ -193,6 +193,34 @@ fn reports_gaps_and_overlaps() {
 }
 
 #[test]
+fn a_demotion_does_not_end_under_replication() {
+    let mut shrunken = [descriptor(1, 0, 0, &[1, 2, 3, 4, 5])];
+    for member in &mut shrunken[0].configuration.members[3..] {
+        member.role = Role::Learner;
+    }
+    for (target, is_reported) in [(5, true), (3, false)] {
+        let view = view(&[1, 2, 3], &shrunken).with_target_size(Some(target));
+        assert_eq!(kinds(&view).contains(&"under_replicated"), is_reported);
+    }
+}
+
+#[test]
+fn shortfalls_are_timed_for_each_group() {
+    let groups = [descriptor(1, 0, 100, &[1, 2, 3]), descriptor(2, 100, 0, &[1, 4, 5])];
+    let (mut shortfalls, start) = (crate::shortfalls::Shortfalls::default(), std::time::Instant::now());
+    let mut poll = |seconds: u64, nodes: &[u64], target: usize| {
+        let view = view(nodes, &groups).with_target_size(Some(target));
+        let worst = shortfalls.observe(view.ring(), start + std::time::Duration::from_secs(seconds));
+        (worst.copies, worst.age.as_secs())
+    };
+    assert_eq!(poll(0, &[1, 3, 4, 5], 3), (1, 0));
+    assert_eq!(poll(10, &[1, 4], 3), (2, 10));
+    assert_eq!(poll(30, &[1, 2, 3, 4], 3), (1, 20));
+    assert_eq!(poll(40, &[1, 2, 3, 4, 5], 3), (0, 0));
+    assert_eq!(poll(50, &[1, 2, 3, 4, 5], 7), (4, 0), "the target counts even if the cluster is smaller");
+}
+
+#[test]
 fn reports_unreachable_members_and_missing_leaders() {
     let whole = [descriptor(1, 0, 0, &[1, 2, 3])];
     assert_eq!(kinds(&view(&[1, 2], &whole)), ["under_replicated", "unreachable"]);

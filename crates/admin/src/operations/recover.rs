@@ -1,4 +1,4 @@
-//! Unsafe recovery: replaces a group that has permanently lost its majority with a new group of the surviving voters.
+//! Unsafe recovery: replaces a group that has permanently lost its majority with a new group of the survivors.
 //!
 //! 1. Plan the recovery: determine the survivors, the lost voters and the possible data loss. A dry run stops here.
 //! 2. Instruct all reachable nodes to fence the lost voters (ban their node IDs). Every survivor must confirm.
@@ -19,7 +19,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_client::{AdminError, Client, Reason};
 use scatter_protocol::ops::{Claim, RecoveryOrder};
-use scatter_protocol::types::{ConfigurationVersion, GroupId, NodeId, ReplicaName, Slot};
+use scatter_protocol::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, ReplicaName, Slot};
 use scatter_service::Problem;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct RecoverBody {
     group: Option<String>,
-    /// The surviving voters. Defaults to all reachable voters.
+    /// Defaults to all reachable voters and, from feature level 9, the learners with data.
     survivors: Option<Vec<String>>,
     /// True if the operator accepts the possible data loss.
     #[serde(rename = "unsafe")]
@@ -57,6 +57,8 @@ pub(crate) struct RecoverBody {
 struct Plan {
     group: GroupId,
     survivors: Vec<NodeId>,
+    /// True if no reachable voter has data, so that the group continues from learners, such as demoted voters.
+    from_learners: bool,
     fenced: Vec<NodeId>,
     /// The survivor with the highest decided slot.
     base: NodeId,
@@ -65,7 +67,7 @@ struct Plan {
     /// Records of which groups have owned which key ranges. Each of these ranges overlaps either this group's range or
     /// the range of another replica on the `base` node.
     claims: Vec<Claim>,
-    /// The version of the newest known configuration. `voters` comes from that configuration.
+    /// The version of the newest known configuration. `voters` has its voters and the survivors.
     configuration_version: ConfigurationVersion,
     voters: Vec<NodeId>,
     /// The voter or learner with the highest decided slot.
@@ -100,7 +102,7 @@ pub(crate) async fn recover(
     if view.is_incomplete() {
         return Err(retryable_conflict("the poll of the nodes timed out, so the lost voters cannot be determined"));
     }
-    let mut plan = plan(&view, group, named)?;
+    let mut plan = plan(&view, group, named, may_have_demoted(&admin, &view, group).await?)?;
     query_base(&admin, &view, &mut plan).await?;
     let summary = plan_json(&view, &plan, dry_run);
     if dry_run {
@@ -118,8 +120,18 @@ pub(crate) async fn recover(
     Ok(json_response(&answer))
 }
 
+/// Returns true if the group has learners, and its feature level allows that they are demoted voters.
+async fn may_have_demoted(admin: &Admin, view: &ClusterView, group: GroupId) -> Result<bool, Problem> {
+    let configuration = view.recoverable_descriptor(group).map(|descriptor| &descriptor.configuration);
+    let has_learners = configuration.is_some_and(|it| it.voters().count() < it.members.len());
+    let Some((replica, _)) = view.most_decided(group).filter(|_| has_learners) else { return Ok(false) };
+    let status = NodeStatus::fetch_group(&admin.client, replica.node, group, admin.poll_timeout).await;
+    let status = status.ok_or_else(|| retryable_conflict(format!("node {} is unreachable", replica.node)))?;
+    Ok(status.feature_level() >= Some(FeatureLevel::GROWTH.0))
+}
+
 /// Validates the survivors and builds the plan. Fails if recovery is unnecessary or impossible.
-fn plan(view: &ClusterView, group: GroupId, named: Option<BTreeSet<NodeId>>) -> Result<Plan, Problem> {
+fn plan(view: &ClusterView, group: GroupId, named: Option<BTreeSet<NodeId>>, demotes: bool) -> Result<Plan, Problem> {
     let descriptor = view.recoverable_descriptor(group).ok_or_else(|| unknown_group(group))?;
     let all = descriptor.configuration.voters().map(|member| member.node);
     // Exclude reachable nodes without a replica. Such a node was removed by a membership change that the survivors may
@@ -127,11 +139,18 @@ fn plan(view: &ClusterView, group: GroupId, named: Option<BTreeSet<NodeId>>) -> 
     let voters: BTreeSet<NodeId> = all.filter(|node| view.hosts(*node, group) != Some(false)).collect();
     let reachable: BTreeSet<NodeId> = view.reachable().collect();
     let reachable_voters: BTreeSet<NodeId> = voters.intersection(&reachable).copied().collect();
-    let survivors = named.unwrap_or_else(|| reachable_voters.clone());
-    if let Some(outsider) = survivors.difference(&voters).next() {
+    let known = |node: &NodeId| view.known_decided(*node, group);
+    let from_learners = reachable_voters.iter().all(|node| known(node).is_none());
+    let members = descriptor.configuration.members.iter().map(|member| member.node);
+    let learners: BTreeSet<NodeId> = members.filter(|node| !voters.contains(node) && known(node).is_some()).collect();
+    // An older release gives no promise to a learner, so a learner can then only recover alone.
+    let best = learners.iter().copied().max_by_key(known).filter(|_| from_learners);
+    let included = learners.iter().copied().filter(|node| demotes || best == Some(*node));
+    let survivors = named.unwrap_or_else(|| included.chain(reachable_voters.iter().copied()).collect());
+    if let Some(outsider) = survivors.difference(&voters).find(|node| !learners.contains(node)) {
         return Err(conflict(format!("node {outsider} is not a voter of group {group}")));
     }
-    if let Some(unreachable) = survivors.difference(&reachable_voters).next() {
+    if let Some(unreachable) = survivors.difference(&reachable).next() {
         return Err(retryable_conflict(format!("node {unreachable} is unreachable, so it cannot be a survivor")));
     }
     if let Some(omitted) = reachable_voters.difference(&survivors).next() {
@@ -144,19 +163,23 @@ fn plan(view: &ClusterView, group: GroupId, named: Option<BTreeSet<NodeId>>) -> 
             voters.len()
         )));
     }
-    let known = |node: &NodeId| view.known_decided(*node, group);
-    let base = survivors.iter().copied().filter(|node| known(node).is_some()).max_by_key(known);
+    let base = survivors
+        .iter()
+        .copied()
+        .filter(|node| known(node).is_some())
+        .max_by_key(|node| (known(node), voters.contains(node)));
     let Some(base) = base else {
-        return Err(retryable_conflict(format!("no reachable voter has data of group {group}")));
+        return Err(retryable_conflict(format!("no survivor has data of group {group}")));
     };
     let fenced = voters.difference(&survivors).copied().collect();
+    let (configuration_version, voters) = (descriptor.configuration.version, Vec::from_iter(&voters | &survivors));
     let (survivors, reachable_nodes) = (survivors.into_iter().collect(), reachable.into_iter().collect());
-    let (configuration_version, voters) = (descriptor.configuration.version, voters.into_iter().collect());
     let ahead = view.most_decided(group);
     let (claims, newer_claims, supports_claims) = (Vec::new(), Vec::new(), false);
     Ok(Plan {
         group,
         survivors,
+        from_learners,
         fenced,
         base,
         reachable_nodes,
@@ -237,16 +260,20 @@ async fn query_base(admin: &Admin, view: &ClusterView, plan: &mut Plan) -> Resul
 fn plan_json(view: &ClusterView, plan: &Plan, dry_run: bool) -> Value {
     let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
     let decided = view.known_decided(plan.base, plan.group).unwrap_or(Slot(0));
-    let text = format!(
+    let mut text = format!(
         "all writes acknowledged after slot {decided} (the last decided slot on node {}) that no survivor has on \
          disk; all of the group's data if a fenced node still serves the group elsewhere; the atomicity of \
          transactions with keys in this group, which can be left partly applied",
         plan.base
     );
+    if plan.from_learners {
+        text += "; only learners survive, so they may lack every write since they last voted or were copied";
+    }
     json!({
         "group": plan.group.to_string(),
         "dry_run": dry_run,
         "survivors": names(&plan.survivors),
+        "from_learners": plan.from_learners,
         "condemned": names(&plan.fenced),
         "base": plan.base.to_string(),
         "decided": decided.0,

@@ -95,10 +95,10 @@ const DONE = {
     part.loser ? code(part.loser.slice(0, 8)) : "its neighbour",
   ],
   repartition: (group) => ["A boundary of group ", groupLink(group), " was moved"],
-  members: (group, { add = [], remove = [] }) =>
+  members: (group, { add = [], remove = [], demote }) =>
     add.length
       ? [nodeList(add), " joined group ", groupLink(group), remove.length > 0 && [", replacing ", nodeList(remove)]]
-      : [nodeList(remove), " left group ", groupLink(group)],
+      : [nodeList(demote ?? remove), demote ? " lost the vote in group " : " left group ", groupLink(group)],
   "transfer-leader": (group, part) => [
     part.to ? nodeLink(part.to) : "Another member",
     " leads group ",

@@ -58,6 +58,19 @@ async fn permanent_conflicts_are_not_retryable() {
 }
 
 #[tokio::test]
+async fn recovery_at_an_old_level_uses_a_learner_only_if_no_voter_survives() {
+    let admin = Admin::start().await;
+    admin.cluster.demote_to_learner(NodeId(1));
+    for (lost, survivor, from_learners) in [(3, 2, false), (2, 1, true)] {
+        admin.cluster.kill(lost).await;
+        admin.cluster.set_state(lost, NodeState::Dead);
+        let (_, plan) = admin.post("/v1/recover?dry_run=true", json!({ "group": GROUP }).to_string()).await;
+        assert_eq!(plan["survivors"], json!([id(survivor)]), "{plan}");
+        assert_eq!(plan["from_learners"], from_learners, "{plan}");
+    }
+}
+
+#[tokio::test]
 async fn recovery_needs_a_poll_of_all_dead_nodes() {
     let admin = Admin::start_with("admin.order_ms=2000").await;
     for node in [2, 3] {

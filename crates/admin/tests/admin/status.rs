@@ -74,6 +74,7 @@ async fn metrics_update_without_api_requests() {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
     assert_eq!(value(r#"scatter_problems{kind="under_replicated"}"#).await, 1.0);
+    assert_eq!(value("scatter_ring_missing_copies").await, 1.0);
     assert!(value("scatter_ring_look_timestamp_seconds").await > polled_at, "the poll timestamp advances");
 }
 

@@ -171,7 +171,7 @@ async fn examine(
     check_group_sizes(groups, statuses, findings);
     *notes = load::notes(nodes, statuses);
     degraded::check(nodes, notes);
-    check_fault_tolerance(groups, findings, notes);
+    check_fault_tolerance(&ring, findings, notes);
     replicas::check_overdue(statuses, notes);
     releases::check_held_level(statuses, notes);
     domains::check(groups, nodes, notes);
@@ -181,7 +181,7 @@ async fn examine(
     founders::check(nodes, statuses, notes);
     seeds::check(&health, notes);
     ring_size::check(groups, notes);
-    lifetimes::check(groups, statuses, notes);
+    lifetimes::check(&ring, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let counts = format!(
@@ -302,12 +302,19 @@ fn check_group_sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings)
 }
 
 /// Warns of groups that stop with any one of their voters, even if the settings ask for no more voters.
-fn check_fault_tolerance(groups: &[Value], findings: &Findings, notes: &mut Findings) {
-    for group in groups {
+/// Notes other groups that stay below the target size, for which an alert fires.
+fn check_fault_tolerance(ring: &Value, findings: &Findings, notes: &mut Findings) {
+    let target = ring["target_size"].as_u64().unwrap_or(0);
+    for group in list(ring, "groups") {
         let id = cell(&group["id"]);
-        let voters = list(group, "members").iter().filter(|member| member["role"] != "learner").count();
-        if voters < 3 && !findings.has(&["below_target", "under_replicated", "no_majority"], &id) {
+        let voters = list(group, "members").iter().filter(|member| member["role"] != "learner").count() as u64;
+        if voters >= target.max(3) || findings.has(&["below_target", "under_replicated", "no_majority"], &id) {
+            continue;
+        }
+        if voters < 3 {
             notes.add(FRAGILE_KIND, format!("group {id} has fewer than three voters"), Some(&id), None);
+        } else {
+            notes.add("few_nodes", format!("group {id} has {voters} of {target} voters"), Some(&id), None);
         }
     }
 }

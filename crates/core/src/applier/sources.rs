@@ -1,6 +1,7 @@
 //! Outgoing snapshots. Each snapshot pins one point-in-time view of the store. The view is then read in chunks,
 //! optionally outside the applier's thread.
 
+use crate::group::snapshot::{MAX_WINDOW_CHUNKS, WindowRequest};
 use crate::group::{Chunk, SnapshotSource};
 use crate::input::Input;
 use crate::message::SnapshotPiece;
@@ -25,10 +26,14 @@ const MAX_WAITING: usize = 4096;
 /// use are not evicted, because competing transfers could otherwise keep interrupting each other forever.
 const EVICTION_DIVISOR: u32 = 2;
 
+/// The maximum number of pending reads of a snapshot, and of the chunk boundaries that it remembers. It leaves space
+/// for repeated requests.
+const MAX_READS: usize = 2 * MAX_WINDOW_CHUNKS;
+
 /// A pinned snapshot, shared with the threads that read it.
 struct Shared<V: Read> {
     reader: Mutex<Reader<V>>,
-    /// True if the last chunk has been read, or the receiver has declined the rest.
+    /// True if the receiver needs no further chunk, or cannot get one.
     is_fully_read: AtomicBool,
 }
 
@@ -36,6 +41,50 @@ struct Reader<V: Read> {
     source: SnapshotSource<V>,
     /// The chunk that was read ahead, paired with the cursor that the receiver will send to request that chunk.
     prefetched: Option<(Bytes, Chunk)>,
+    /// The start and end of the latest chunks. The last chunk has no end.
+    boundaries: VecDeque<(Bytes, Option<Bytes>)>,
+}
+
+impl<V: Read> Reader<V> {
+    /// Returns the chunk at `cursor`, or `None` if the cursor is invalid.
+    fn chunk(&mut self, cursor: Option<&Bytes>, bytes: usize) -> Result<Option<Chunk>, StoreError> {
+        let chunk = match self.prefetched.take_if(|(from, _)| Some(&*from) == cursor) {
+            Some((_, chunk)) => Some(chunk),
+            None => self.source.chunk(cursor, bytes)?,
+        };
+        if let (Some(cursor), Some(chunk)) = (cursor, &chunk) {
+            self.boundaries.truncate(MAX_READS - 1);
+            // The cursor may share a connection's receive buffer.
+            self.boundaries.push_front((Bytes::copy_from_slice(cursor), (!chunk.done).then(|| chunk.after.clone())));
+        }
+        Ok(chunk)
+    }
+
+    /// Returns the chunk that starts `skip` chunks after `cursor`, if there is one. The skipped chunks are read only if
+    /// requests were lost or reordered.
+    fn chunk_ahead(&mut self, mut cursor: Bytes, skip: u8, bytes: usize) -> Result<Option<Chunk>, StoreError> {
+        for _ in 0..skip {
+            let end = match self.boundaries.iter().find(|(start, _)| *start == cursor) {
+                Some((_, end)) => end.clone(),
+                None => self.chunk(Some(&cursor), bytes)?.filter(|chunk| !chunk.done).map(|chunk| chunk.after),
+            };
+            let Some(end) = end else { return Ok(None) };
+            cursor = end;
+        }
+        self.chunk(Some(&cursor), bytes)
+    }
+
+    /// Returns the requested chunk, and whether the snapshot can be unpinned.
+    fn serve(&mut self, cursor: Option<&Bytes>, bytes: usize) -> Result<(Option<Chunk>, bool), StoreError> {
+        let (chunk, lacks_earlier) = match cursor.and_then(WindowRequest::parse) {
+            Some(WindowRequest::Keep { .. }) => return Ok((None, false)),
+            Some(WindowRequest::Release) => return Ok((None, true)),
+            Some(WindowRequest::Ahead { skip, base }) => (self.chunk_ahead(base, skip, bytes)?, true),
+            None => (self.chunk(cursor, bytes)?, false),
+        };
+        let is_last = chunk.as_ref().is_none_or(|chunk| chunk.done);
+        Ok((chunk, is_last && !lacks_earlier.or_bug(Bug::LastChunkUnpinsWindow, || false)))
+    }
 }
 
 struct Source<V: Read> {
@@ -43,10 +92,10 @@ struct Source<V: Read> {
     to: ReplicaName,
     pinned_at: Instant,
     last_used: Instant,
-    /// The cursor of the latest read.
-    cursor: Option<Bytes>,
-    /// Alive while that read is queued or running.
-    reading: Weak<()>,
+    /// True if the latest request was not for the first chunk.
+    is_started: bool,
+    /// The cursors of recent reads, each with a token that is alive while the read is queued or running.
+    reads: Vec<(Option<Bytes>, Weak<()>)>,
     shared: Arc<Shared<V>>,
 }
 
@@ -82,8 +131,9 @@ impl<V: Read> Sources<V> {
     /// have rejected it as stale.
     pub(super) fn unstarted(&self, to: ReplicaName, now: Instant) -> Option<u64> {
         let (number, source) = self.pinned.iter().rfind(|(_, source)| source.to == to)?;
-        let is_current = source.reading.strong_count() > 0 || now.since(source.pinned_at) <= self.idle_timeout;
-        (source.cursor.is_none() && is_current).then_some(*number)
+        let is_reading = source.reads.iter().any(|(_, token)| token.strong_count() > 0);
+        let is_current = is_reading || now.since(source.pinned_at) <= self.idle_timeout;
+        (!source.is_started && is_current).then_some(*number)
     }
 
     /// Returns true if a snapshot may be pinned for `to`. Otherwise queues the receiver, which retries soon. The queue
@@ -116,9 +166,9 @@ impl<V: Read> Sources<V> {
         }
         let number = self.next;
         self.next += 1;
-        let reader = Mutex::new(Reader { source, prefetched: None });
+        let reader = Mutex::new(Reader { source, prefetched: None, boundaries: VecDeque::new() });
         let shared = Arc::new(Shared { reader, is_fully_read: AtomicBool::new(false) });
-        let source = Source { group, to, pinned_at: now, last_used: now, cursor: None, reading: Weak::new(), shared };
+        let source = Source { group, to, pinned_at: now, last_used: now, is_started: false, reads: Vec::new(), shared };
         self.pinned.insert(number, source);
         number
     }
@@ -135,11 +185,11 @@ impl<V: Read> Sources<V> {
         let source = self.pinned.get_mut(&number).filter(|source| source.group == group);
         let mut token = Some(Arc::new(()));
         let shared = source.map(|source| {
-            source.last_used = now;
-            token.take_if(|_| source.reading.strong_count() > 0 && source.cursor.as_ref() == cursor);
-            if let Some(token) = &token {
-                (source.cursor, source.reading) = (cursor.cloned(), Arc::downgrade(token));
-            }
+            (source.last_used, source.is_started) = (now, cursor.is_some());
+            let reads = &mut source.reads;
+            reads.retain(|(_, token)| token.strong_count() > 0);
+            token.take_if(|_| reads.len() >= MAX_READS || reads.iter().any(|(read, _)| read.as_ref() == cursor));
+            reads.extend(token.as_ref().map(|token| (cursor.cloned(), Arc::downgrade(token))));
             source.shared.clone()
         });
         ChunkRead { group, to, number, cursor: cursor.cloned(), bytes, shared, token }
@@ -159,14 +209,14 @@ pub struct ChunkRead<V: Read> {
 }
 
 impl<V: Read> ChunkRead<V> {
-    /// Returns true if a read of the same chunk is still pending. The caller should then drop this one.
+    /// Returns true if the same read or too many others are pending. The caller should then drop this one.
     #[must_use]
     pub fn is_duplicate(&self) -> bool {
         self.token.is_none()
     }
 
     /// Reads the chunk and returns it as an input for the node. The input has snapshot ID zero if the requested
-    /// snapshot is not pinned.
+    /// snapshot is not pinned, or if the request yields no chunk.
     pub fn read(&self) -> Result<Input, StoreError> {
         let cursor = self.cursor.clone();
         let mut piece =
@@ -174,16 +224,12 @@ impl<V: Read> ChunkRead<V> {
         if let Some(shared) = &self.shared {
             let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
             piece.slot = reader.source.header().state.applied;
-            let prefetched = reader.prefetched.take_if(|(from, _)| Some(&*from) == cursor.as_ref());
-            let chunk = match prefetched {
-                Some((_, chunk)) => Some(chunk),
-                None => match reader.source.chunk(cursor.as_ref(), self.bytes) {
-                    // The receiver must turn to another member.
-                    Err(StoreError::Damaged) => None,
-                    chunk => chunk?,
-                },
+            let (chunk, is_finished) = match reader.serve(cursor.as_ref(), self.bytes) {
+                // The receiver must turn to another member.
+                Err(StoreError::Damaged) => (None, true),
+                served => served?,
             };
-            shared.is_fully_read.store(chunk.as_ref().is_none_or(|chunk| chunk.done), Ordering::Relaxed);
+            shared.is_fully_read.fetch_or(is_finished, Ordering::Relaxed);
             if let Some(chunk) = chunk {
                 piece.snapshot = self.number;
                 piece.after = (!chunk.done).then(|| chunk.after.clone());

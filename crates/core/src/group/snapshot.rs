@@ -19,10 +19,13 @@
 //! because it rewrites the same pairs.
 
 mod chunk;
+mod request;
 mod sink;
 mod source;
 
 pub use chunk::{Chunk, SnapshotHeader, SnapshotId};
+pub(crate) use request::MAX_WINDOW_CHUNKS;
+pub use request::WindowRequest;
 pub(super) use sink::incoming_tablet;
 pub use sink::{SnapshotError, SnapshotSink};
 pub use source::SnapshotSource;

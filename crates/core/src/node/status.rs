@@ -4,7 +4,7 @@ use super::{Node, RebuildStatus, Shortage};
 use crate::group::read_gate::ReadGate;
 use crate::group::{Configuration, Link, Member};
 use crate::ops::neighbour_probes::ProbeCounts;
-use crate::policy::{Busy, GroupLoad};
+use crate::policy::{Busy, GroupLoad, Replication};
 use crate::readiness::Membership;
 use crate::replica::{Replica, Role};
 use crate::ring::routing::{FarLinks, RoutingTable};
@@ -118,6 +118,14 @@ impl Node {
     #[must_use]
     pub fn busy(&self, group: GroupId) -> Option<Busy> {
         self.replicas.get(&group).and_then(|replica| replica.as_leader()?.busy(&replica.state))
+    }
+
+    /// Returns the state of the learners and of the membership change of a group that this node leads.
+    #[must_use]
+    pub fn replication(&self, group: GroupId) -> Replication {
+        let replica = self.replicas.get(&group);
+        let found = replica.and_then(|it| Some(it.as_leader()?.replication(&it.state, self.now.instant, &self.config)));
+        found.unwrap_or_default()
     }
 
     /// Returns the reported loads of the predecessor and successor of a group that this node leads. A load is `None` if

@@ -449,8 +449,8 @@ fn begin_of(
     })
 }
 
-/// Returns true if the leader and all voters have applied `slot`. Learners do not count: they joined after the range
-/// transfer began, and get the transferred data from a voter's snapshot.
+/// Returns true if the leader and all voters have applied `slot`. Learners do not count, because they need the
+/// transferred data before they can vote. A learner that cannot import it gets it from a snapshot.
 pub(crate) fn all_applied(leader: &Leader, members: Option<&Configuration>, own: Slot, slot: Slot) -> bool {
     let learns = |peer: &Peer| members.is_some_and(|members| members.has(peer.name) && !members.is_voter(peer.name));
     own >= slot && leader.peers.values().all(|peer| peer.applied >= slot || learns(peer))

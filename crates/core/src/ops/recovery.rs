@@ -40,7 +40,7 @@ pub(crate) struct Recovery {
     /// The request to reply to. `None` for an auxiliary recovery. Such a recovery only repeats this group's lost
     /// `TransferPrepare` entry, so that the range transfer's target group can be recovered.
     request: Option<RequestId>,
-    /// The surviving voters, sorted by id.
+    /// The survivors, sorted by id. They may include learners.
     survivors: Vec<NodeId>,
     /// The nodes that had already been fenced before the recovery started.
     fenced: BTreeSet<NodeId>,
@@ -230,8 +230,12 @@ impl Replica {
         cx: &Context<'_>,
     ) -> Option<String> {
         let configuration = self.state.configuration.as_ref();
-        let Some(configuration) = configuration.filter(|_| self.state.report.is_some() && self.state.is_voter()) else {
-            return Some("the local replica is not a voter in its newest configuration".to_owned());
+        let Some(configuration) = configuration.filter(|it| self.state.report.is_some() && it.has(self.state.name))
+        else {
+            return Some("the local replica has no data, or is not in its newest configuration".to_owned());
+        };
+        let is_member = |node: NodeId| {
+            configuration.member(node).is_some().or_bug(Bug::RecoveryNeedsVoter, || self.state.member_votes(node))
         };
         let is_unaccounted = |member: &&Member| {
             let known = [survivors, already_removed].concat().contains(&member.node) || fenced.contains(&member.node);
@@ -241,11 +245,11 @@ impl Replica {
             Some("the local replica has left the group".to_owned())
         } else if self.state.recovery.is_some() {
             Some("the group is being recovered already".to_owned())
-        } else if let Some(stranger) = survivors.iter().find(|node| !votes_in(configuration, **node)) {
-            Some(format!("node {stranger} does not vote in the group"))
+        } else if let Some(stranger) = survivors.iter().find(|node| !is_member(**node)) {
+            Some(format!("node {stranger} is not a member of the group"))
         } else if !survivors.contains(&self.state.name.node) {
             Some("the contacted node is not among the survivors".to_owned())
-        } else if survivors.len() >= configuration.majority() {
+        } else if Quorum::majority(configuration).is_met(|node| survivors.contains(&node)) {
             Some("the survivors are a majority: the group needs no recovery".to_owned())
         } else if self.has_active_leader(None, cx) {
             Some("the group has a leader".to_owned())
@@ -433,6 +437,16 @@ impl ReplicaState {
         Quorum::majority(configuration).recovering(self.recovery.as_ref(), self.name.node)
     }
 
+    /// Returns true if this replica may campaign and lead. A learner may do so only for its own recovery.
+    pub(crate) fn may_lead(&self) -> bool {
+        self.is_voter() || self.recovery.is_some() && !self.is_excluded()
+    }
+
+    /// Returns true if `node` can be part of this replica's [`Self::quorum`].
+    pub(crate) fn is_in_quorum(&self, node: NodeId) -> bool {
+        self.member_votes(node) || self.recovery.as_ref().is_some_and(|recovery| recovery.survivors.contains(&node))
+    }
+
     /// Cancels the recovery if a new configuration was decided while the recovery was running. A majority of the new
     /// members may be alive, which would make the recovery unnecessary.
     pub(crate) fn reconsider_recovery(&mut self, cx: &mut Context<'_>) {
@@ -490,10 +504,6 @@ pub(crate) fn is_recovery(merger: MergeTarget) -> bool {
 /// new log, so an operation from before the recovery maps to slot 1.
 pub(crate) fn local_commit_slot(own: GroupId, operation: &OperationId, at: Slot) -> Slot {
     if operation.coordinator == own { at } else { Slot(1) }
-}
-
-fn votes_in(configuration: &Configuration, node: NodeId) -> bool {
-    configuration.voters().any(|member| member.node == node)
 }
 
 /// Returns a message that explains why a pending operation blocks the recovery.

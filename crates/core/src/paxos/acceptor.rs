@@ -141,7 +141,8 @@ impl Replica {
         if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
             return false;
         }
-        configuration > known.version || known.is_voter(from)
+        // A candidate with the same configuration knows its role. If it is a learner, it runs an unsafe recovery.
+        configuration > known.version || known.has(from)
     }
 
     pub(crate) fn on_accept(&mut self, from: ReplicaName, accept: Accept, cx: &mut Context<'_>) {

@@ -8,17 +8,18 @@
 //!   | SnapshotPull(new) ------> |  [pins a view of its store, and retains the log after it]
 //!   | <-- SnapshotChunk(s, 1) - |
 //!   | [stores it in a new tablet]
-//!   | SnapshotPull(s, after 1)->|  each chunk is requested while the previous one is being stored
+//!   | SnapshotPull(s, after 1)->|  a window of chunks is requested while earlier ones are being stored
 //!   | <-- SnapshotChunk(s, 2) - |  the last chunk activates the tablet atomically
 //! ```
 //!
-//! The receiver pulls, so it controls the rate and holds at most two chunks in memory. It resumes after a lost message,
+//! The receiver pulls, so it controls the rate and the number of chunks in its memory. It resumes after a lost message,
 //! and switches to another member after a timeout. Normal replication ([`crate::paxos::leader`]) is enough for most
 //! lagging replicas.
 
 mod estimate;
 mod snapshots;
 mod space;
+mod window;
 
 pub(crate) use snapshots::Fetch;
 pub(crate) use space::CopySpace;

@@ -173,12 +173,12 @@ impl Replica {
     }
 
     pub(crate) fn tick_follower(&mut self, cx: &mut Context<'_>) {
-        let votes = self.state.is_voter();
+        let may_lead = self.state.may_lead();
         if self.state.configuration.is_none() {
             return;
         }
         let Role::Follower(follower) = &self.role else { return };
-        if !votes || cx.now.instant < follower.election_at {
+        if !may_lead || cx.now.instant < follower.election_at {
             return;
         }
         // A degraded node lets the healthy voters campaign first. It waits only once per lost leader, because it may be
@@ -260,7 +260,7 @@ impl Replica {
     pub(crate) fn campaign_with(&mut self, ticket: Option<Ticket>, cx: &mut Context<'_>) {
         let Some(configuration) = &self.state.configuration else { return };
         let version = configuration.version;
-        if !self.state.is_voter() || self.state.report.is_none() {
+        if !self.state.may_lead() || self.state.report.is_none() {
             self.step_down(None, cx);
             return;
         }
@@ -287,7 +287,7 @@ impl Replica {
             Role::Candidate(Candidate { ballot, stage, ticket, deadline, timeout, behind, rounds_without_laggards });
         let decided = self.state.decided;
         for other in self.state.others() {
-            if self.state.member_votes(other.node) {
+            if self.state.is_in_quorum(other.node) {
                 self.state.send(other, Message::PreVote { ballot, configuration: version, decided, ticket }, cx);
             }
         }

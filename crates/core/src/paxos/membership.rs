@@ -19,12 +19,16 @@
 
 mod change;
 mod current_quorum;
+mod demotion;
+mod learners;
 mod switch;
+
+pub(crate) use demotion::min_voters_after_demotion;
 
 use crate::codec::{Decode, Encode};
 use crate::effects::{Refused, Reply};
 use crate::entry::{DiskSpace, EntryKind};
-use crate::group::{Configuration, Role as MemberRole};
+use crate::group::{Configuration, Member, Role as MemberRole};
 use crate::paxos::leader::Activity;
 
 use crate::paxos::leader::{Leading, Peer, StepDown};
@@ -54,6 +58,10 @@ pub(crate) struct MembershipChange {
     pub(crate) request: Option<RequestId>,
     add: Vec<(NodeId, String)>,
     remove: Vec<NodeId>,
+    /// The voters that become learners.
+    demote: Vec<NodeId>,
+    /// The nodes of `add` that were not members before this change.
+    invited: Vec<NodeId>,
     /// For a repair, the members that it set out to remove. `remove` holds those that have not returned.
     lost: Vec<NodeId>,
     started: Instant,
@@ -91,6 +99,8 @@ impl MembershipChange {
             request,
             add,
             remove,
+            demote: Vec::new(),
+            invited: Vec::new(),
             lost: Vec::new(),
             started: now,
             deadline,
@@ -114,13 +124,26 @@ impl MembershipChange {
         self.pauses_writes
     }
 
+    /// Returns true until the final configuration is proposed.
+    fn may_be_abandoned(&self) -> bool {
+        matches!(self.stage, ChangeStage::Inviting | ChangeStage::Learning)
+    }
+
+    fn final_configuration(&self, current: &Configuration) -> Configuration {
+        let mut next = with_voters(current, &self.add, &self.remove);
+        for member in next.members.iter_mut().filter(|member| self.demote.contains(&member.node)) {
+            member.role = MemberRole::Learner;
+        }
+        next
+    }
+
     fn adds(&self, node: NodeId) -> bool {
         self.add.iter().any(|(added, _)| *added == node)
     }
 
     /// Returns true if the change waits for `node` to catch up by using its disk reserve.
     pub(super) fn needs_reserve_of(&self, node: NodeId) -> bool {
-        matches!(self.stage, ChangeStage::Inviting | ChangeStage::Learning) && self.needed.contains(&node)
+        self.may_be_abandoned() && self.needed.contains(&node)
     }
 
     /// Resumes writes, and stops members with full disks from catching up into their disk reserves. The pause and the
@@ -248,7 +271,7 @@ impl Replica {
         let Some(mut leading) = self.leading() else { return };
         let Some(structural) = leading.finish_structural(cx).filter(|structural| structural.members) else { return };
         let removed = leading.state.is_removed();
-        if removed || !leading.state.is_voter() {
+        if removed || !leading.state.may_lead() {
             // A removed leader replies to the operator later, once the remaining members know the configuration.
             let telling = |change: &mut MembershipChange| {
                 removed && (matches!(change.stage, ChangeStage::Announcing(_))).or_bug(Bug::ChangeDoneEarly, || false)
@@ -405,6 +428,12 @@ impl ReplicaState {
             | EntryKind::Correct => None,
         }
     }
+}
+
+/// Returns true if `next` removes or demotes a voter of `current`.
+pub(super) fn loses_voter(current: &Configuration, next: &Configuration) -> bool {
+    let is_demoted = |member: &Member| (member.role == MemberRole::Learner).or_bug(Bug::LastGoodCopyDemoted, || false);
+    current.voters().any(|voter| next.member(voter.node).is_none_or(is_demoted))
 }
 
 /// Returns the next configuration, with `add` promoted to voters and `remove` left out.

@@ -76,8 +76,7 @@ impl<'a> Quorum<'a> {
     ) -> Option<T> {
         let value = |configuration: &'a Configuration| {
             let Some((recovery, own)) = self.recovery else { return majority(configuration) };
-            let voter = |node| configuration.voters().find(|voter| voter.node == node);
-            let survivors = recovery.quorum(own).map(|node| voter(node).map(&of)).min().flatten();
+            let survivors = recovery.quorum(own).map(|node| configuration.member(node).map(&of)).min().flatten();
             if recovery.replaces_majority_of(configuration) {
                 survivors
             } else {

@@ -19,6 +19,7 @@ use crate::effects::ApplierTask;
 use crate::group::Configuration;
 use crate::paxos::leader::{Activity, Leading};
 use crate::paxos::leader_transfer::LeaderTransfer;
+use crate::paxos::membership::loses_voter;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
@@ -150,7 +151,7 @@ impl Leading<'_> {
         (self.state.rebuild.is_some() || has_follower) && !planted::on(Bug::TransferIgnoresRebuild)
     }
 
-    /// Returns true if `next` removes a voter, and all responding voters that it keeps are being rebuilt.
+    /// Returns true if `next` removes or demotes a voter, and all responding voters that it keeps are being rebuilt.
     pub(crate) fn removes_last_good_copy(&self, own: &Configuration, next: &Configuration, cx: &Context<'_>) -> bool {
         let is_rebuilding = |node: NodeId| match self.leader.peers.get(&node) {
             Some(peer) => cx.now.instant < peer.rebuilds_until,
@@ -159,7 +160,7 @@ impl Leading<'_> {
         let is_silent = |node: NodeId| self.leader.peers.get(&node).is_some_and(|peer| !peer.has_replied_recently(cx));
         next.voters().any(|voter| is_rebuilding(voter.node))
             && next.voters().all(|voter| is_rebuilding(voter.node) || is_silent(voter.node))
-            && own.voters().any(|voter| next.member(voter.node).is_none())
+            && loses_voter(own, next)
             && !planted::on(Bug::LastGoodCopyRemoved)
     }
 

@@ -18,6 +18,7 @@ pub struct SharedSettings {
     max_replicas: u32,
     replace_after_ms: u64,
     reserved_bytes: u64,
+    demotes: bool,
 }
 
 codec_struct!(SharedSettings {
@@ -28,7 +29,8 @@ codec_struct!(SharedSettings {
     proximity,
     max_replicas,
     replace_after_ms,
-    reserved_bytes
+    reserved_bytes,
+    demotes
 });
 
 /// Returns how many of a group's `size` voters the node of `hint` may want to keep.
@@ -53,6 +55,7 @@ impl Settings {
             max_replicas: self.max_replicas_per_node,
             replace_after_ms: u64::try_from(self.replace_dead_after.as_millis()).unwrap_or(u64::MAX),
             reserved_bytes: self.reserved_disk_bytes,
+            demotes: self.demotes,
         }
     }
 
@@ -75,6 +78,7 @@ impl Settings {
         agreed.max_replicas_per_node = median(&all, |shared| shared.max_replicas);
         agreed.replace_dead_after = Duration::from_millis(median(&all, |shared| shared.replace_after_ms));
         agreed.reserved_disk_bytes = median(&all, |shared| shared.reserved_bytes);
+        agreed.demotes = median(&all, |shared| shared.demotes);
         let knows_most = 2 * all.len() > peers().count() + 1;
         if !knows_most {
             // Balancing pauses with the proximity policy, because it would undo that policy's placement.

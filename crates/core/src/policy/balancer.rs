@@ -386,7 +386,11 @@ fn targets(action: &Action) -> impl Iterator<Item = NodeId> {
     let (added, leader) = match action {
         Action::ChangeMembers { add, .. } => (add.as_slice(), None),
         Action::TransferLeader { to } => (&[][..], Some(*to)),
-        Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => (&[][..], None),
+        Action::Demote { .. }
+        | Action::Split { .. }
+        | Action::Merge { .. }
+        | Action::Repartition { .. }
+        | Action::Nothing => (&[][..], None),
     };
     added.iter().map(|(node, _)| *node).chain(leader)
 }

@@ -25,6 +25,8 @@ const LOAD_PER_OPERATION: f64 = 100.0;
 /// The charge of a proposal against its node's [`Budget`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cost {
+    /// No charge. A demotion cannot wait, and the promotion that undoes it is charged.
+    Free,
     /// One of [`Settings::operations_per_node`].
     Operation,
     /// A pause before the next leadership transfer.
@@ -48,6 +50,7 @@ impl Cost {
         let evens_out =
             matches!(proposal.reason, Reason::Fuller { .. } | Reason::Heavier { .. } | Reason::JoiningNode { .. });
         match &proposal.action {
+            Action::Demote { .. } => Self::Free,
             Action::TransferLeader { .. } => Self::Transfer(pause(1.0 / TRANSFERS_PER_OPERATION)),
             Action::ChangeMembers { add, .. } if evens_out && !settings.one_group_per_node() => {
                 let each = (group.load.bytes as f64 / BYTES_PER_OPERATION as f64).max(1.0 / REPLICAS_PER_OPERATION);
@@ -90,7 +93,7 @@ impl Budget {
     /// before the next poll.
     pub(super) fn defers(&self, now: Instant, cost: Cost) -> bool {
         match cost {
-            Cost::Operation => false,
+            Cost::Free | Cost::Operation => false,
             Cost::Transfer(_) => self.transfer_at > now.after(POLL_INTERVAL),
             Cost::Copy(_) => self.copy_at > now.after(POLL_INTERVAL),
         }
@@ -99,6 +102,7 @@ impl Budget {
     /// Charges an action to the budget.
     pub fn take(&mut self, settings: &Settings, now: Instant, cost: Cost) {
         match cost {
+            Cost::Free => {}
             Cost::Operation => {
                 while self.started.front().is_some_and(|at| now.since(*at) >= settings.budget_window) {
                     self.started.pop_front();

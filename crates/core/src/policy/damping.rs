@@ -1,5 +1,6 @@
 //! Damping and backoff of the policies for one group.
 
+use super::POLL_INTERVAL;
 use super::facts::Side;
 use super::settings::Settings;
 use crate::rng::Rng;
@@ -16,12 +17,14 @@ const DRAWS_PER_DAMPING: u32 = 10;
 pub enum Condition {
     /// Gossip has no information about a member's node.
     Missing(NodeId),
-    /// A voter is due for replacement.
+    /// A voter is due for replacement, or a learner is dead.
     Lost(NodeId),
     /// The group that this node leads lacks a voter.
     Incomplete(NodeId),
     /// The group that this node leads can drain or grow only by depending on one zone or host.
     Weakening(NodeId),
+    /// The group does not need a live learner.
+    Unused(NodeId),
     /// Several members are in the same zone or on the same host.
     DomainShared,
     /// The group has too many members.
@@ -92,8 +95,11 @@ pub struct Damping {
     draw_at: Instant,
     cool_down_since: Option<Instant>,
     failures: u32,
+    /// The number of rejections since the last success.
+    rejections: u32,
     retry_at: Instant,
     repair_at: Instant,
+    demote_at: Instant,
 }
 
 impl Damping {
@@ -158,7 +164,7 @@ impl Damping {
         let wait = match outcome {
             Outcome::Done => {
                 self.cool_down_since = Some(now);
-                self.failures = 0;
+                (self.failures, self.rejections) = (0, 0);
                 Duration::ZERO
             }
             Outcome::Rejected => {
@@ -173,9 +179,23 @@ impl Damping {
             }
         };
         self.retry_at = now.after(rng.duration_between(wait / 2, wait));
-        // A rejection is immediate, so quick retries would use up the node's budget.
-        let limit = if matches!(outcome, Outcome::Rejected) { settings.retry } else { settings.replace_dead_after / 4 };
+        let limit = if outcome == Outcome::Rejected {
+            // The receiver is usually free soon. Lasting rejections back off, or they would use up the node's budget.
+            self.rejections = self.rejections.saturating_add(1);
+            POLL_INTERVAL.saturating_mul(2_u32.saturating_pow(self.rejections - 1))
+        } else {
+            settings.replace_dead_after / 4
+        };
         self.repair_at = self.retry_at.min(now.after(settings.retry.min(limit)));
+    }
+
+    /// Records that a demotion has failed after `elapsed`. The pause before the next one leaves time for a repair.
+    pub(super) fn demotion_failed(&mut self, elapsed: Duration, settings: &Settings, now: Instant) {
+        self.demote_at = now.after(settings.retry.saturating_add(elapsed / 2));
+    }
+
+    pub(super) fn may_demote(&self, now: Instant) -> bool {
+        now >= self.demote_at
     }
 
     /// Returns true if a repair may start. However many operations failed, a repair waits at most [`Settings::retry`].
@@ -189,6 +209,11 @@ impl Damping {
     #[must_use]
     pub fn may_try(&self, now: Instant) -> bool {
         now >= self.retry_at
+    }
+
+    /// Returns the number of operations that have failed or were rejected since the last success.
+    pub(super) fn failed_attempts(&self) -> u32 {
+        self.failures.saturating_add(self.rejections)
     }
 
     /// Returns true if an operation of this leader has ended.

@@ -54,6 +54,19 @@ pub enum Busy {
     TransferringLeadership,
 }
 
+/// A leader's knowledge of its learners and of its membership change.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Replication {
+    /// True if the group's feature level allows demotions.
+    pub may_demote: bool,
+    /// The learners that reply, except those that are hung or quarantined, or that this leader has failed to promote.
+    pub learners: Vec<NodeId>,
+    /// The `learners` that need no snapshot.
+    pub with_data: Vec<NodeId>,
+    /// The nodes that the running change adds, if the policies may interrupt it.
+    pub change: Option<Vec<NodeId>>,
+}
+
 /// An adjacent group on the ring. The information comes from this group's stored link to the neighbour, and from the
 /// latest report of the neighbour's leader.
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +107,8 @@ pub struct GroupFacts<'a> {
     pub work_permille: u64,
     /// The activity that keeps the group from starting an operation, if any.
     pub busy: Option<Busy>,
+    /// The state of the learners and of the membership change.
+    pub replication: &'a Replication,
     /// The previous group on the ring.
     pub predecessor: Neighbour<'a>,
     /// The next group on the ring.

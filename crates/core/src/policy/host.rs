@@ -1,6 +1,6 @@
 //! The interface through which the policies read the state of their node.
 
-use super::facts::{Busy, GroupLoad};
+use super::facts::{Busy, GroupLoad, Replication};
 use super::sampler::Sampler;
 use crate::group::{Descriptor, Links};
 use crate::ring::Position;
@@ -21,6 +21,8 @@ pub struct LedGroup {
     pub session_permille: u64,
     /// The operation that the group is busy with, if any.
     pub busy: Option<Busy>,
+    /// The state of the learners and of the membership change.
+    pub replication: Replication,
     /// The loads that the leaders of the predecessor and the successor reported.
     pub neighbour_loads: [Option<GroupLoad>; 2],
 }

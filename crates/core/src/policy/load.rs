@@ -125,7 +125,8 @@ pub(super) fn split(
 /// target size or as many voters as `source`, and must not depend more on one zone or host.
 fn keeps_tolerance(situation: &Situation<'_>, roster: &Roster<'_>, source: &Neighbour<'_>) -> bool {
     let theirs: Vec<_> = source.voters().filter_map(|node| situation.hint(node)).collect();
-    let size = source.voters().count();
+    // The merge would discard the demoted members of `source`.
+    let size = if roster.demotes { source.members.len() } else { source.voters().count() };
     let wanted = theirs.iter().map(|hint| kept_voters(hint, size)).fold(size.min(roster.target), usize::max);
     roster.size() >= wanted && !weakens(situation.settings, &theirs, &roster.staying(&[]))
 }

@@ -15,7 +15,8 @@
 //!
 //! Four policies make proposals, in this order:
 //!
-//! 1. [`resilience`] keeps enough live members, in distinct failure domains and off draining nodes.
+//! 1. [`resilience`] keeps enough live members, in distinct failure domains and off draining nodes. If nodes are
+//!    short-lived, `demotion.rs` first takes the vote from lost and stopping members.
 //! 2. [`load`] splits large and hot groups, merges cold groups, and spreads replicas, bytes and leaders evenly.
 //! 3. [`proximity`] moves replicas so that a majority is close together. It is off by default.
 //! 4. [`latency`] moves leadership to a member with short round trips.
@@ -37,11 +38,13 @@ mod balancer;
 mod budget;
 mod capacity;
 mod damping;
+mod demotion;
 mod distances;
 mod eviction;
 mod facts;
 mod host;
 pub mod latency;
+mod learners;
 pub mod load;
 pub mod loss;
 mod nodes;
@@ -66,7 +69,8 @@ pub use balancer::Blocked;
 pub use budget::{Budget, Cost};
 pub use capacity::MAX_MEMBER_SETS;
 pub use damping::{Condition, Damping, Outcome};
-pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
+pub use demotion::{STOP_ANNOUNCEMENT_TIME, awaits_demotion, demotion_floor};
+pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, Replication, RoundTrips, Side};
 pub use host::{Host, LedGroup};
 pub use nodes::{BUSY_PERMILLE, Health, NodeHint, Nodes, Usage};
 pub use placement::incoming_limit;
@@ -81,8 +85,10 @@ pub use situation::Situation;
 pub use surplus::Surplus;
 pub use traffic::{Meter, ReplicaCounters, Traffic};
 
+use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
 use roster::Roster;
+use runner::Purpose;
 
 /// Returns the proposals for a group, most urgent first. The caller executes at most one, and reports it with
 /// [`Damping::started`], [`Damping::ended`] and [`Budget::take`].
@@ -98,6 +104,31 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) ->
     proposals
 }
 
+/// Returns true if the group's membership change delays a more urgent one. Any change gives way to a
+/// demotion. A repair that waits for a copy also gives way to the promotion of a learner with data. The promotion of a
+/// surplus voter gives way to any repair.
+fn should_interrupt(situation: &Situation<'_>, purpose: Purpose, memory: &mut Damping, rng: &mut Rng) -> bool {
+    let Situation { group, settings, budget, now, .. } = *situation;
+    let Some(awaited) = &group.replication.change else { return false };
+    let roster = Roster::new(situation, memory, rng);
+    if demotion::propose(situation, &roster, memory).is_some().or_bug(Bug::DemotionAwaitsCopy, || false) {
+        return true;
+    }
+    if purpose == Purpose::Reinstatement {
+        return roster.lacks_voter;
+    }
+    let ready = &group.replication.with_data;
+    let only_promotes = |proposal: Proposal| match proposal.action {
+        Action::ChangeMembers { add, .. } => !add.is_empty() && add.iter().all(|(node, _)| ready.contains(node)),
+        _ => false,
+    };
+    purpose == Purpose::Repair
+        && !ready.is_empty()
+        && awaited.iter().any(|node| !ready.contains(node))
+        && budget.allows(settings, now, true)
+        && resilience::repair(situation, &roster, rng).is_some_and(only_promotes)
+}
+
 fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Vec<Proposal> {
     let Situation { group, settings, budget, now, .. } = *situation;
     if group.busy.is_some() {
@@ -107,6 +138,9 @@ fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Ve
         return Vec::new();
     }
     let roster = Roster::new(situation, memory, rng);
+    if let Some(demotion) = demotion::propose(situation, &roster, memory) {
+        return vec![demotion];
+    }
     if !memory.may_repair(now) || !budget.allows(settings, now, true) || !roster.has_majority() {
         return Vec::new();
     }
@@ -116,11 +150,14 @@ fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Ve
     }
     let mut proposals = Vec::new();
     if settings.switches.resilience {
+        if let Some(removal) = learners::remove_dead(situation, &roster, memory, rng) {
+            return vec![removal];
+        }
         let repair = resilience::repair(situation, &roster, rng);
         if resilience::is_premature(situation, &roster, repair.as_ref(), memory, rng) {
             return Vec::new();
         }
-        proposals.extend(repair);
+        proposals.extend(repair.or_else(|| learners::reinstate(situation, &roster, memory)));
     }
     // If a repair can start, propose nothing else. Other proposals would assume the current members and leader, which
     // the repair is about to change. A repair that waits for a busy node will start soon.

@@ -89,6 +89,8 @@ pub struct NodeHint {
     pub leaders: u32,
     /// True if the node is being drained.
     pub draining: bool,
+    /// True if the node is shutting down, and waits for its demotion.
+    pub stopping: bool,
     /// True if the node is [degraded](crate::degradation). It then gets work only from repairs without an alternative.
     pub degraded: bool,
     /// The free disk space for data, in bytes; 0 if the node considers itself full for any reason.
@@ -100,11 +102,11 @@ pub struct NodeHint {
 }
 
 impl NodeHint {
-    /// Returns true if the node may be given work: it is alive and not draining.
+    /// Returns true if the node may be given work: it is alive, and neither draining nor stopping.
     #[must_use]
     pub fn usable(&self) -> bool {
         match self.health {
-            Health::Alive => !self.draining,
+            Health::Alive => !self.draining && !self.stopping,
             Health::Suspect | Health::Dead { .. } => false,
         }
     }
@@ -203,6 +205,12 @@ impl Nodes {
         !self.lost.is_empty() || self.hints.iter().any(is_draining)
     }
 
+    /// Returns the nodes that are due for replacement or about to exit.
+    pub(super) fn departing(&self) -> BTreeSet<NodeId> {
+        let stopping = self.hints.iter().filter(|hint| hint.stopping && hint.health == Health::Alive);
+        stopping.map(|hint| hint.node).chain(self.lost.keys().copied()).collect()
+    }
+
     fn update_aggregates(&mut self) {
         let usable = || self.hints.iter().filter(|hint| hint.takes_work());
         let loads = || self.hints.iter().filter(|hint| hint.usable()).map(|hint| hint.load_permille);
@@ -289,7 +297,11 @@ impl Nodes {
                 change(*to, &|hint| hint.leaders += 1);
                 change(leader, &|hint| hint.leaders = hint.leaders.saturating_sub(1));
             }
-            Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => return,
+            Action::Demote { .. }
+            | Action::Split { .. }
+            | Action::Merge { .. }
+            | Action::Repartition { .. }
+            | Action::Nothing => return,
         }
         self.update_aggregates();
     }

@@ -5,11 +5,13 @@
 //! Mitzenmacher 2001). Always taking the best node would send every group's replica to that node, because all leaders
 //! use the same slightly stale hints about the nodes.
 
+use super::learners::work_left;
 use super::nodes::{Health, NodeHint, Nodes, keep_random, random_below};
 use super::roster::Roster;
 use super::{Neighbour, Settings, Side, Situation, proximity};
 use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
+use crate::types::NodeId;
 use scatter_protocol::placement::{Candidate, Limits, Location, Request, weakened};
 pub(super) use scatter_protocol::placement::{Crowding, Need, Obstacle};
 
@@ -97,13 +99,26 @@ pub(super) fn may_align(situation: &Situation<'_>, roster: &Roster<'_>, source: 
 /// Returns true if a node can receive a replica, now or after a wait.
 fn is_expected(situation: &Situation<'_>, hint: &NodeHint, need: Need) -> bool {
     match hint.health {
-        Health::Alive | Health::Suspect => !hint.draining,
+        Health::Alive | Health::Suspect => !hint.draining && !hint.stopping,
         // A drain outlasts a restart. Every stopping node reports a drain, but only an empty one has left for good.
         Health::Dead { since } => {
             let has_left = hint.draining && hint.replicas == 0;
             need == Need::Drain && !has_left && situation.now.since(since) < situation.settings.replace_dead_after
         }
     }
+}
+
+/// Describes a node without the replica of this group that it may already have as a learner.
+fn candidate<'a>(situation: &Situation<'_>, roster: &Roster<'_>, hint: &'a NodeHint) -> Candidate<'a> {
+    let mut to = hint.candidate();
+    if roster.learners.contains(&hint.node) {
+        to.incoming = 0;
+    }
+    if situation.group.replication.learners.contains(&hint.node) && to.free_bytes > 0 {
+        to.replicas = to.replicas.saturating_sub(1);
+        to.free_bytes = to.free_bytes.saturating_add(situation.group.load.bytes);
+    }
+    to
 }
 
 /// Picks a node for one replica, or returns the reason to wait.
@@ -123,10 +138,10 @@ pub(super) fn pick<'a>(
     } else {
         nodes.hints().iter().filter(|hint| is_spare(hint) && fits(hint)).collect()
     };
-    // A learner needs no further slot for an incoming replica.
-    let incoming = |hint: &NodeHint| if roster.learners.contains(&hint.node) { 0 } else { hint.incoming };
-    let best = request.place(spare.into_iter().map(|to| Candidate { incoming: incoming(to), ..to.candidate() }))?;
+    let best = request.place(spare.into_iter().map(|to| candidate(situation, roster, to)))?;
     let mut found: Vec<&NodeHint> = best.iter().filter_map(|to| nodes.get(to.node)).collect();
+    let least = found.iter().map(|to| work_left(situation, to.node)).min();
+    found.retain(|to| Some(work_left(situation, to.node)) == least);
     if settings.switches.proximity {
         keep_random(&mut found, settings.candidates, rng);
         proximity::keep_nearest(situation, &place.others, &mut found);
@@ -148,8 +163,19 @@ pub(super) fn pick_needed<'a>(
 ) -> Result<&'a NodeHint, Obstacle> {
     let fits = |hint: &NodeHint| place.others.iter().all(|other| other.node != hint.node);
     // With one group per node, a node that hosts a replica is not worth waiting for.
-    let is_spare = |hint: &NodeHint| fits(hint) && (hint.replicas == 0 || !situation.settings.one_group_per_node());
+    let is_idle = |hint: &NodeHint| candidate(situation, roster, hint).replicas == 0;
+    let is_spare = |hint: &NodeHint| fits(hint) && (is_idle(hint) || !situation.settings.one_group_per_node());
     pick(situation, roster, place, rng, is_spare).or_else(|why| borrow(situation, roster, place, rng, fits).ok_or(why))
+}
+
+/// Picks a learner of a group with demotions, even if another node is placed better. Its nodes are short-lived, so the
+/// time of a copy is the greater risk.
+fn pick_learner<'a>(situation: &Situation<'a>, roster: &Roster<'_>, place: &Placement<'_>) -> Option<&'a NodeHint> {
+    let is_useful = |node: &&NodeId| roster.demotes && situation.group.replication.learners.contains(node);
+    let learners = roster.learners.iter().filter(is_useful).filter_map(|node| situation.hint(*node));
+    let able =
+        learners.filter(|to| to.takes_work() && !to.is_full() && place.others.iter().all(|it| it.node != to.node));
+    able.min_by_key(|to| (work_left(situation, to.node), place.crowding(to)))
 }
 
 /// Picks up to `wanted` nodes for new replicas, one at a time. Nodes that were already picked count as members of the
@@ -163,7 +189,9 @@ pub(super) fn pick_many<'a>(
 ) -> (Vec<&'a NodeHint>, Obstacle) {
     let mut picked: Vec<&'a NodeHint> = Vec::new();
     while picked.len() < wanted {
-        let hint = match pick_needed(situation, roster, &place, rng) {
+        let hint = match pick_learner(situation, roster, &place)
+            .map_or_else(|| pick_needed(situation, roster, &place, rng), Ok)
+        {
             Ok(hint) => hint,
             Err(obstacle) => return (picked, obstacle),
         };

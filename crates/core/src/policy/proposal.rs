@@ -14,6 +14,11 @@ pub enum Action {
         /// The members to remove.
         remove: Vec<NodeId>,
     },
+    /// Turn voters into learners.
+    Demote {
+        /// The voters.
+        nodes: Vec<NodeId>,
+    },
     /// Transfer leadership to another voter.
     TransferLeader {
         /// The new leader.

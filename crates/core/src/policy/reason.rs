@@ -15,6 +15,10 @@ pub enum Reason {
     MemberLost { node: NodeId, silent_for: Duration, loss: Loss },
     /// A member is dead, and a node with an empty disk has taken its address.
     MemberSuperseded { node: NodeId, successor: NodeId },
+    /// A voter's node is shutting down.
+    MemberStopping { node: NodeId },
+    /// A demoted member has returned after its replacement.
+    MemberReturned { node: NodeId },
     /// The group has too few members.
     BelowTarget { size: usize, target: usize, loss: Loss },
     /// A member's node is draining.
@@ -23,7 +27,7 @@ pub enum Reason {
     LeaderDraining { node: NodeId },
     /// The leader's node is much slower than its peers.
     LeaderDegraded { node: NodeId },
-    /// A learner is left over from a failed membership change.
+    /// A learner is left over from a failed membership change or a demotion.
     LeftoverLearner { node: NodeId },
     /// Several members share a zone, although one of them could move to a zone with fewer members.
     ZoneShared { zone: String },
@@ -79,11 +83,21 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// Returns true if the group needs a new voter.
+    pub(super) const fn needs_voter(&self) -> bool {
+        matches!(
+            self,
+            Self::MemberLost { .. } | Self::MemberSuperseded { .. } | Self::BelowTarget { .. } | Self::Draining { .. }
+        )
+    }
+
     /// Returns the reason's stable name.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::MemberLost { .. } | Self::MemberSuperseded { .. } => "member_lost",
+            Self::MemberStopping { .. } => "member_stopping",
+            Self::MemberReturned { .. } => "member_returned",
             Self::BelowTarget { .. } => "below_target",
             Self::Draining { .. } => "draining",
             Self::LeaderDraining { .. } => "leader_draining",
@@ -127,6 +141,8 @@ impl fmt::Display for Reason {
             Self::MemberSuperseded { node, successor } => {
                 write!(f, "node {node} is dead, and node {successor} has started at its address with an empty disk")
             }
+            Self::MemberStopping { node } => write!(f, "node {node} is shutting down"),
+            Self::MemberReturned { node } => write!(f, "node {node} has returned with its data"),
             Self::BelowTarget { size, target, loss } => write!(f, "the group has {size} of {target} members; {loss}"),
             Self::Draining { node } => write!(f, "node {node} is draining"),
             Self::LeaderDraining { node } => write!(f, "the leader's node {node} is draining"),

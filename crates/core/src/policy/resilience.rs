@@ -8,8 +8,9 @@
 //! | --- | --- |
 //! | a member has been dead for the configured time | replace it in one change, preferably from the same zone |
 //! | a node with an empty disk has taken a dead member's address | replace the member within seconds |
-//! | the group is below its target size | grow to the target in one change |
+//! | the group is below its target size | grow to the target, with its learners first |
 //! | a node is draining | transfer leadership at once, and move the replica when a node is available |
+//! | a demoted member returns after its replacement | promote it again |
 //! | a dead member has had no replacement for much longer | remove it if that improves fault tolerance |
 //! | one group per node: the group is below the minimum size and no node is idle | borrow a member of another group |
 //! | a learner is left over | remove it, unless it belongs to a move of load that is worth finishing |
@@ -20,12 +21,12 @@
 
 use super::damping::{Condition, Damping};
 use super::loss::{Loss, copy_time};
-use super::nodes::{BUSY_PERMILLE, Health, NodeHint};
+use super::nodes::{BUSY_PERMILLE, NodeHint};
 use super::placement::{
     Crowding, Need, Obstacle, Placement, may_align, may_host, pick, pick_many, pick_needed, weakens,
 };
 use super::roster::{Roster, Voter, VoterState};
-use super::{Action, Measure, Proposal, Reason, Side, Situation};
+use super::{Action, Measure, Proposal, Reason, Side, Situation, demotion_floor, learners};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::cmp::Reverse;
@@ -61,7 +62,7 @@ pub(super) fn is_premature(
             after.extend(add.iter().filter_map(|(node, _)| situation.hint(*node)));
             let is_healthy = roster.voters.iter().all(|voter| voter.is_alive() && !voter.is_failing());
             let may_weaken = !roster.knows_locations() || weakens(settings, &roster.staying(&[]), &after);
-            is_healthy && roster.tolerance(0, &[]) > Some(0) && may_weaken
+            is_healthy && !roster.is_shrunken() && roster.tolerance(0, &[]) > Some(0) && may_weaken
         }
         // Waiting for a turn does not restart the timer.
         Some(Proposal { reason: Reason::NoCandidate { obstacle: Obstacle::Busy(_), .. }, .. }) => return false,
@@ -78,7 +79,7 @@ pub(super) fn improve(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     finish_move(situation, roster, memory)
-        .or_else(|| remove_learners(roster))
+        .or_else(|| learners::remove_unused(situation, roster, memory, rng))
         .or_else(|| shed(situation, roster, memory, rng))
         .or_else(|| spread_domains(situation, roster, memory, rng))
         .or_else(|| split_at_maximum(situation, roster, memory, rng))
@@ -110,29 +111,49 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
         .iter()
         .filter_map(|voter| match voter.state {
             VoterState::Lost { silent_for, .. } => Some((voter, silent_for)),
-            VoterState::Alive | VoterState::Unresponsive => None,
+            VoterState::Alive | VoterState::Stopping | VoterState::Unresponsive => None,
         })
         .collect();
     let (first, silent_for) = *lost.first()?;
-    let nodes: Vec<NodeId> = lost.iter().map(|(voter, _)| voter.node()).collect();
+    let mut nodes: Vec<NodeId> = lost.iter().map(|(voter, _)| voter.node()).collect();
     let wanted = roster.target.saturating_sub(roster.size() - nodes.len());
     let place = Placement { others: roster.staying(&nodes), replaces: first.hint, need: roster.repair_need };
     let (added, obstacle) = pick_many(situation, roster, place, wanted, rng);
-    // Also remove leftover learners. Under steady churn, the cool-down never ends and `improve` never runs. A live
-    // learner stays, because a pending range transfer can forbid its removal, which would block the repair.
-    let is_gone = |node: &NodeId| situation.hint(*node).is_none_or(|hint| matches!(hint.health, Health::Dead { .. }));
-    let leftover: Vec<NodeId> = roster.learners.iter().copied().filter(is_gone).collect();
-    let spare = added.len() + roster.size().saturating_sub(roster.target);
-    let removed = if spare > 0 { nodes.into_iter().take(spare).collect() } else { shrink(situation, roster) };
-    if removed.is_empty() {
-        return Some(blocked(Reason::NoCandidate { wanted, obstacle }));
+    let added = learners::next_batch(situation, added);
+    // If only some voters are replaced now, each new voter takes the place of one from its zone.
+    nodes.sort_by_key(|node| !situation.hint(*node).is_some_and(|from| added.iter().any(|to| to.zone == from.zone)));
+    // Below the target size, a dead voter is demoted instead of removed, if the group can do that.
+    let kept = if roster.demotes { roster.target } else { roster.target.min(roster.size()) };
+    let spare = (roster.size() + added.len()).saturating_sub(kept);
+    // So is a voter that may return, once its replacement votes.
+    let usual_sizes = demotion_floor(situation.settings)..=situation.settings.target_size;
+    if roster.demotes && roster.is_managed && usual_sizes.contains(&roster.target) {
+        nodes.retain(|node| !learners::may_return(situation, *node));
     }
-    let action = roster.change(situation, &added, [removed, leftover].concat());
-    let reason = match situation.nodes.lost(first.node()).and_then(|absence| absence.successor) {
-        Some(successor) => Reason::MemberSuperseded { node: first.node(), successor },
-        None => Reason::MemberLost { node: first.node(), silent_for, loss: loss(situation, roster.size()) },
-    };
-    Some(proposal(action, reason))
+    nodes.truncate(spare);
+    let mut removed = if added.is_empty() && nodes.is_empty() { shrink(situation, roster) } else { nodes };
+    if added.is_empty() && removed.is_empty() {
+        return (wanted > 0).then(|| blocked(Reason::NoCandidate { wanted, obstacle }));
+    }
+    if !roster.demotes {
+        // Also remove leftover learners. Under steady churn, the cool-down never ends and `improve` never runs. A live
+        // learner stays, because a pending range transfer can forbid its removal, which would block the repair.
+        removed.extend(learners::dead(situation, roster));
+    }
+    Some(proposal(roster.change(situation, &added, removed), loss_reason(situation, roster, first.node(), silent_for)))
+}
+
+/// Explains why the voter on `node` counts as lost.
+pub(super) fn loss_reason(
+    situation: &Situation<'_>,
+    roster: &Roster<'_>,
+    node: NodeId,
+    silent_for: Duration,
+) -> Reason {
+    match situation.nodes.lost(node).and_then(|absence| absence.successor) {
+        Some(successor) => Reason::MemberSuperseded { node, successor },
+        None => Reason::MemberLost { node, silent_for, loss: loss(situation, roster.size()) },
+    }
 }
 
 /// Returns the dead voters to remove although no node can replace them: the fewest whose removal gives the highest
@@ -153,8 +174,16 @@ fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option
     let place = |need| Placement { others: voters.clone(), replaces: None, need };
     let (mut added, mut obstacle) = pick_many(situation, roster, place(roster.repair_need), wanted, rng);
     // A fourth voter in three zones makes the group depend on one of them. A group that already tolerates a failure
-    // therefore waits, as for a drain, until all well placed nodes are ready.
-    if roster.tolerance(0, &[]) > Some(0) && weakens(situation.settings, &voters, &[&voters[..], &added[..]].concat()) {
+    // therefore waits, as for a drain, until all well placed nodes are ready. A shrunken group has no time for that.
+    let must_wait = |added: &[&NodeHint]| {
+        roster.tolerance(0, &[]) > Some(0) && weakens(situation.settings, &voters, &[&voters[..], added].concat())
+    };
+    let ready = learners::with_data(situation, &added);
+    if roster.is_shrunken() {
+        added = learners::next_batch(situation, added);
+    } else if !ready.is_empty() && !must_wait(&ready) {
+        added = ready;
+    } else if must_wait(&added) {
         (added, obstacle) = pick_many(situation, roster, place(Need::Drain), wanted, rng);
         added.retain(|_| obstacle == Obstacle::NoNode && roster.is_managed);
     }
@@ -199,6 +228,9 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
             Ok(to) => {
                 added.push(to);
                 removed.push(voter.node());
+                if situation.group.load.bytes >= learners::SERIAL_COPY_BYTES {
+                    break;
+                }
             }
             Err(found) => obstacle = obstacle.min(found),
         }
@@ -218,7 +250,7 @@ fn finish_move(situation: &Situation<'_>, roster: &Roster<'_>, memory: &Damping)
     let Situation { own, settings, .. } = *situation;
     let is_wanted =
         settings.switches.migrate && !settings.one_group_per_node() && own.load_permille >= BUSY_PERMILLE / 2;
-    if !is_wanted || roster.learners.len() != roster.size() || memory.has_operated() {
+    if !is_wanted || roster.learners.len() != roster.size() || roster.is_shrunken() || memory.has_operated() {
         return None;
     }
     let voters = roster.staying(&[]);
@@ -241,12 +273,6 @@ fn finish_move(situation: &Situation<'_>, roster: &Roster<'_>, memory: &Damping)
         Reason::Busier { from: own.node, from_permille: own.load_permille, to: to.node, to_permille: to.load_permille };
     let action = roster.change(situation, &learners, roster.voters.iter().map(Voter::node).collect()).ok()?;
     Some(Proposal { action, reason })
-}
-
-fn remove_learners(roster: &Roster<'_>) -> Option<Proposal> {
-    let node = *roster.learners.first()?;
-    let action = Action::ChangeMembers { add: Vec::new(), remove: roster.learners.clone() };
-    Some(Proposal { action, reason: Reason::LeftoverLearner { node } })
 }
 
 /// If several members share a zone or a host, proposes to move one of them to a less crowded place. Each move reduces
@@ -305,7 +331,10 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rn
         let worst = staying.max_by_key(|voter| {
             let crowding = voter.hint.map(|hint| place.crowding(hint)).unwrap_or_default();
             let fill = voter.hint.map(|hint| (hint.replicas, Reverse(hint.age)));
-            (voter.node() != own.node, !voter.is_alive(), crowding, fill, voter.node())
+            // With demotions, the newest voters have only covered for the absence of others.
+            let joined = roster.demotes.then_some(voter.member.incarnation);
+            let is_follower = voter.node() != own.node;
+            (is_follower || roster.demotes, !voter.is_alive(), crowding, joined, is_follower, fill, voter.node())
         })?;
         removed.push(worst.node());
     }

@@ -17,6 +17,8 @@ use std::time::Duration;
 pub(super) enum VoterState {
     /// The voter responds.
     Alive,
+    /// The voter responds, but is about to exit. It counts for the present majority, but not for the fault tolerance.
+    Stopping,
     /// The voter does not respond, but is not yet due for replacement.
     Unresponsive,
     /// The voter has been dead for the configured time, or a new node has taken its address.
@@ -42,6 +44,10 @@ impl Voter<'_> {
 
     pub(super) fn is_alive(&self) -> bool {
         self.state == VoterState::Alive
+    }
+
+    pub(super) fn responds(&self) -> bool {
+        matches!(self.state, VoterState::Alive | VoterState::Stopping)
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -74,6 +80,8 @@ impl Voter<'_> {
 pub(super) struct Roster<'a> {
     pub(super) voters: Vec<Voter<'a>>,
     pub(super) learners: Vec<NodeId>,
+    /// True if both the settings and the feature level allow demotions.
+    pub(super) demotes: bool,
     /// True if all live voters are known to have the resilience policy on.
     pub(super) is_managed: bool,
     /// The number of voters that the group should have. It keeps as many as any live voter may want.
@@ -101,7 +109,8 @@ impl<'a> Roster<'a> {
             memory.has_held(Condition::Incomplete(own.node), lacks_voter, settings.replace_dead_after, now, rng);
         let repair_need = if is_late || voters.len() == 1 { Need::Urgent } else { Need::Repair };
         let learners = learners.into_iter().map(|member| member.node).collect();
-        Self { voters, learners, is_managed, target, lacks_voter, repair_need }
+        let demotes = settings.demotes && situation.group.replication.may_demote;
+        Self { voters, learners, demotes, is_managed, target, lacks_voter, repair_need }
     }
 
     pub(super) fn size(&self) -> usize {
@@ -112,8 +121,14 @@ impl<'a> Roster<'a> {
         self.voters.iter().any(|voter| voter.node() == node)
     }
 
-    fn alive(&self) -> usize {
-        self.voters.iter().filter(|voter| voter.is_alive()).count()
+    /// Returns true if the group has its target number of live voters.
+    pub(super) fn is_complete(&self) -> bool {
+        self.voters.iter().filter(|voter| voter.is_alive()).count() >= self.target
+    }
+
+    /// Returns true if demotions may have taken the group below its target size.
+    pub(super) fn is_shrunken(&self) -> bool {
+        self.demotes && self.size() < self.target && !self.learners.is_empty()
     }
 
     /// Returns true if gossip has no information about some voter that is not yet due for replacement.
@@ -133,9 +148,9 @@ impl<'a> Roster<'a> {
         !add.is_empty() || remove.iter().any(|node| self.has(*node))
     }
 
-    /// Returns true if a majority of the voters is alive.
+    /// Returns true if a majority of the voters responds.
     pub(super) fn has_majority(&self) -> bool {
-        self.alive() >= majority_of(self.size())
+        self.voters.iter().filter(|voter| voter.responds()).count() >= majority_of(self.size())
     }
 
     /// Returns the number of further failures that the group tolerates after adding `added` voters and removing
@@ -194,6 +209,7 @@ fn voter<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Damping
     let is_overdue = memory.has_held(Condition::Lost(member.node), lost_for.is_some(), settings.shrink_after, now, rng);
     let state = match lost_for {
         Some(silent_for) => VoterState::Lost { silent_for, is_overdue },
+        None if health == Some(Health::Alive) && hint.is_some_and(|hint| hint.stopping) => VoterState::Stopping,
         None if health == Some(Health::Alive) => VoterState::Alive,
         None => VoterState::Unresponsive,
     };

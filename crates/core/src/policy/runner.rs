@@ -1,7 +1,8 @@
 //! Runs the policies for all groups that one node leads. The node and the simulator both drive the [`Runner`].
 //!
 //! The caller feeds [`Runner::meter`] and calls [`Runner::poll`] at least every [`POLL_INTERVAL`]. It executes the
-//! returned commands as admin operations, and reports each result to [`Runner::ended`].
+//! returned commands as admin operations, and reports each result to [`Runner::ended`]. After each poll, it also
+//! carries out [`Runner::take_interruptions`].
 
 use super::balancer::{Balancer, Blocked, Round, Step};
 use super::capacity::is_less_busy;
@@ -12,8 +13,9 @@ use super::plan::Movable;
 use super::roster::{Roster, Voter};
 use super::traffic::{GroupWork, Meter};
 use super::{
-    Absences, Action, Budget, Cost, Damping, GroupFacts, GroupLoad, Measure, Neighbour, NodeHint, Nodes, Outcome,
-    Proposal, Reason, RoundTrips, Settings, Side, Situation, Surplus, decide, eviction, latency,
+    Absences, Action, Budget, Cost, Damping, GroupFacts, GroupLoad, Measure, Neighbour, NodeHint, Nodes, Obstacle,
+    Outcome, Proposal, Reason, RoundTrips, Settings, Side, Situation, Surplus, decide, eviction, latency,
+    should_interrupt,
 };
 use crate::group::{Descriptor, Link};
 use crate::ops::admin::{self, AdminOperation};
@@ -51,6 +53,8 @@ pub enum Boundary {
 pub enum Command {
     /// Change the members.
     ChangeMembers { add: Vec<(NodeId, String)>, remove: Vec<NodeId>, version: ConfigurationVersion, is_repair: bool },
+    /// Turn voters into learners.
+    Demote { nodes: Vec<NodeId>, version: ConfigurationVersion },
     /// Transfer leadership.
     TransferLeader { to: NodeId },
     /// Merge the successor into this group.
@@ -81,14 +85,41 @@ pub struct Decision {
     pub command: Option<Command>,
 }
 
+/// The role of a command, which determines what follows its end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    Demotion,
+    /// The command adds a missing voter, or replaces a draining one.
+    Repair,
+    /// The command promotes a member that has returned to a complete group.
+    Reinstatement,
+    /// The command moves leadership off this degraded node.
+    Eviction,
+    /// The command has given way to a more urgent one.
+    Interrupted,
+    Other,
+}
+
+impl Purpose {
+    fn of(proposal: &Proposal) -> Self {
+        match (&proposal.action, &proposal.reason) {
+            (Action::Demote { .. }, _) => Self::Demotion,
+            (_, Reason::LeaderDegraded { .. }) => Self::Eviction,
+            (_, Reason::MemberReturned { .. }) => Self::Reinstatement,
+            (_, reason) if reason.needs_voter() => Self::Repair,
+            _ => Self::Other,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct LedState {
     memory: Damping,
     decide_at: Instant,
     /// The earliest time of the next attempt to move leadership off this node if it is degraded.
     evict_at: Instant,
-    /// True if the latest command was an eviction.
-    is_evicting: bool,
+    /// The purpose of the latest command.
+    purpose: Purpose,
     failed_evictions: u32,
     /// True while a command is running.
     running: bool,
@@ -124,6 +155,8 @@ pub struct Runner {
     /// The time until which this node counts as evening out leaderships.
     transfers_until: Instant,
     balancing: Option<Surplus>,
+    /// The groups whose membership changes the latest poll wants to interrupt.
+    interruptions: Vec<GroupId>,
     rng: Rng,
 }
 
@@ -144,6 +177,7 @@ impl Runner {
             copies_until,
             transfers_until,
             balancing,
+            interruptions: Vec::new(),
             rng: Rng::new(seed),
         }
     }
@@ -194,6 +228,7 @@ impl Runner {
         round_trips: &RoundTrips,
     ) -> Vec<Decision> {
         self.track(now, host.led());
+        self.interruptions.clear();
         self.agreed = self.settings.agreed(host.id(), &hints);
         let Some(own) = hints.iter_mut().find(|hint| hint.node == host.id()) else { return Vec::new() };
         // Subtract the replicas that are already moving to other nodes. They stay on this node until they have been
@@ -207,14 +242,31 @@ impl Runner {
         let mut poll = Poll { now, host, nodes: Nodes::new(hints).with_lost(lost), round_trips, decisions: Vec::new() };
         // Evict first, because a repair would copy from the slow node, and block the transfer meanwhile.
         self.evict(&mut poll);
-        let due = self.led.iter().filter(|(_, led)| led.decide_at <= now).map(|(group, _)| *group);
-        for group in due.collect::<Vec<_>>() {
+        for group in self.due_groups(&poll) {
             self.decide(group, &mut poll);
         }
         self.mark_hot_reads(&poll);
         self.balance(&mut poll);
         self.balancing = self.left_to_move(now, &poll.nodes);
         poll.decisions
+    }
+
+    /// Returns the groups for which the latest poll requests [`crate::Input::InterruptChange`].
+    pub fn take_interruptions(&mut self) -> Vec<GroupId> {
+        std::mem::take(&mut self.interruptions)
+    }
+
+    /// Returns the groups to decide about. A group that runs a repair or is losing a voter is due at every poll.
+    fn due_groups<H: Host>(&self, poll: &Poll<'_, H>) -> Vec<GroupId> {
+        let departing = poll.nodes.departing();
+        let loses_voter =
+            |state: LedGroup| state.descriptor.configuration.voters().any(|voter| departing.contains(&voter.node));
+        let due = self.led.iter().filter(|(group, led)| {
+            led.decide_at <= poll.now
+                || led.running && led.purpose == Purpose::Repair
+                || !departing.is_empty() && poll.host.group(**group).is_some_and(loses_voter)
+        });
+        due.map(|(group, _)| *group).collect()
     }
 
     /// Returns the surplus of the kinds that this node has recently moved. Other rules may keep a surplus in place, so
@@ -234,14 +286,23 @@ impl Runner {
             if let Some(cost) = led.cost.take().filter(|_| outcome == Outcome::Rejected) {
                 self.budget.refund(&self.agreed, cost);
             }
-            if led.is_evicting && outcome != Outcome::Done {
+            if led.purpose == Purpose::Eviction && outcome != Outcome::Done {
                 // A failure delays repairs by up to `retry`. A longer pause between evictions leaves time for them.
                 let pause = (self.agreed.retry + self.interval).saturating_mul(2);
                 let backoff = pause.saturating_mul(2_u32.saturating_pow(led.failed_evictions));
                 led.evict_at = now.after(backoff.min(self.agreed.retry_limit).max(pause));
                 led.failed_evictions = led.failed_evictions.saturating_add(1);
             }
-            led.memory.ended(outcome, &self.agreed, now, &mut self.rng);
+            if matches!(led.purpose, Purpose::Demotion | Purpose::Repair | Purpose::Interrupted) {
+                led.decide_at = now;
+            }
+            match led.purpose {
+                Purpose::Interrupted => {}
+                Purpose::Demotion if outcome != Outcome::Done => {
+                    led.memory.demotion_failed(now.since(led.started_at), &self.agreed, now);
+                }
+                _ => led.memory.ended(outcome, &self.agreed, now, &mut self.rng),
+            }
         }
     }
 
@@ -254,7 +315,7 @@ impl Runner {
                 memory: Damping::default(),
                 decide_at: now.after(self.rng.duration_between(Duration::ZERO, self.interval)),
                 evict_at: now,
-                is_evicting: false,
+                purpose: Purpose::Other,
                 failed_evictions: 0,
                 running: false,
                 started_at: now,
@@ -279,6 +340,7 @@ impl Runner {
                 / self.meter.work().max(1),
             session_permille: state.session_permille,
             busy: state.busy,
+            replication: &state.replication,
             predecessor: neighbour(&state.links.predecessor, state.neighbour_loads[0]),
             successor: neighbour(&state.links.successor, state.neighbour_loads[1]),
             round_trips: poll.round_trips,
@@ -290,11 +352,23 @@ impl Runner {
         let next = poll.now.after(self.rng.duration_between(self.interval * 3 / 4, self.interval * 5 / 4));
         let Some(led) = self.led.get_mut(&group) else { return };
         led.decide_at = next;
-        let Some(state) = poll.host.group(group).filter(|_| !led.running) else { return };
+        let Some(state) = poll.host.group(group) else { return };
         let facts = self.facts(&state, poll);
         let (Some(own), Some(led)) = (poll.nodes.get(poll.host.id()), self.led.get_mut(&group)) else { return };
         let (settings, budget) = (&self.agreed, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
+        let purpose = if led.running { led.purpose } else { Purpose::Other };
+        if should_interrupt(&situation, purpose, &mut led.memory, &mut self.rng) {
+            led.purpose = Purpose::Interrupted;
+            return self.interruptions.push(group);
+        }
+        if led.running {
+            return;
+        }
+        if led.purpose == Purpose::Repair && (state.busy.is_some() || !led.memory.may_repair(poll.now)) {
+            // The repair continues as soon as it may.
+            led.decide_at = poll.now;
+        }
         let resolve = |proposal: Proposal| match command(&proposal, &state, None, poll.host) {
             None if proposal.action.is_actionable() => {
                 let proposal = Proposal { action: Action::Nothing, reason: Reason::Indivisible };
@@ -304,6 +378,10 @@ impl Runner {
         };
         let decisions = decide(&situation, &mut led.memory, &mut self.rng).into_iter().map(resolve);
         let Some(decision) = decisions.min_by_key(|decision| decision.command.is_none()) else { return };
+        if matches!(decision.proposal.reason, Reason::NoCandidate { obstacle: Obstacle::Busy(_), .. }) {
+            // The next copy starts as soon as a receiver is free.
+            led.decide_at = poll.now;
+        }
         if decision.command.is_some() {
             let cost = *led.cost.insert(Cost::of(&situation, &decision.proposal));
             self.budget.take(settings, poll.now, cost);
@@ -345,7 +423,7 @@ impl Runner {
             let own = poll.host.id();
             poll.nodes.anticipate(own, &decision.proposal.action, bytes);
             led.memory.started();
-            led.is_evicting = matches!(decision.proposal.reason, Reason::LeaderDegraded { .. });
+            led.purpose = Purpose::of(&decision.proposal);
             (led.running, led.started_at) = (true, poll.now);
             let leaves = matches!(command, Command::ChangeMembers { remove, .. } if remove.contains(&own));
             led.leaves = leaves.then_some(bytes);
@@ -483,6 +561,7 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
                 is_repair,
             }
         }
+        Action::Demote { nodes } => Command::Demote { nodes: nodes.clone(), version: configuration.version },
         Action::TransferLeader { to } => Command::TransferLeader { to: *to },
         Action::Merge { .. } => Command::Merge,
         Action::Split { by: Measure::Sessions } => cut(Boundary::At(session_boundary(range)?), None),

@@ -77,6 +77,8 @@ pub struct Settings {
     /// How long a voter must have been due for replacement before it is removed without one. A smaller group tolerates
     /// fewer failures once the voter is back, so this wait must outlast any restart.
     pub shrink_after: Duration,
+    /// True if lost and stopping voters become learners as soon as that raises the fault tolerance.
+    pub demotes: bool,
     /// The median node lifetime to assume. A node replaces it with its estimate once it has one. It is used only
     /// in the explanations shown to operators, and affects no decision.
     pub median_lifetime: Duration,
@@ -127,6 +129,7 @@ impl Default for Settings {
             max_replicas_per_node: 10_000,
             replace_dead_after: Duration::from_secs(300),
             shrink_after: Duration::from_secs(900),
+            demotes: false,
             median_lifetime: Duration::from_secs(30 * 24 * 3600),
             reserved_disk_bytes: 1 << 30,
             max_incoming_per_node: 2,

@@ -119,6 +119,11 @@ impl Cluster {
         request
     }
 
+    pub(crate) fn demote(&mut self, letter: char, group: GroupId, nodes: &str) {
+        let (request, nodes) = (self.request("demotion"), nodes.chars().map(id).collect());
+        self.input(letter, Input::Demote { request, group, nodes, version: None });
+    }
+
     pub(crate) fn transfer_leader(&mut self, letter: char, to: char) -> RequestId {
         self.transfer_leader_in(letter, self.group(), to)
     }

@@ -30,14 +30,18 @@ impl DeadVoters {
     }
 
     /// Updates the dead voters from `ring`. The replacement times are as precise as the interval between calls.
-    pub(crate) fn observe(&mut self, ring: &Ring) {
+    pub(crate) fn observe(&mut self, ring: &Ring, group_size: usize) {
         // Ignore an incomplete view of the ring, because a group that is missing from it might still exist.
         if !ring.is_complete() {
             return;
         }
         let before = std::mem::take(&mut self.open);
         for group in &ring.groups {
-            for node in &group.voters {
+            // A demotion is no replacement, unless the group keeps its size.
+            let was_voter = |node: &&String| {
+                group.voters.len() < group_size && before.contains_key(&(group.id.clone(), (*node).clone()))
+            };
+            for node in group.voters.iter().chain(group.learners.iter().filter(was_voter)) {
                 if let Some(at) = self.deaths.get(node) {
                     self.open.insert((group.id.clone(), node.clone()), *at);
                 }
@@ -70,15 +74,19 @@ mod tests {
     #[test]
     fn dead_voter_is_tracked_until_replaced() {
         let mut dead_voters = DeadVoters::default();
-        dead_voters.observe(&ring(&[("1", &["a", "b"]), ("2", &["a"])]));
+        dead_voters.observe(&ring(&[("1", &["a", "b"]), ("2", &["a"])]), 2);
         dead_voters.record_death("a");
-        dead_voters.observe(&ring(&[("1", &["a", "b"]), ("2", &["a"])]));
+        dead_voters.observe(&ring(&[("1", &["a", "b"]), ("2", &["a"])]), 2);
         assert_eq!((dead_voters.replaced.len(), dead_voters.open().count()), (0, 2));
-        dead_voters.observe(&Ring { problems: vec!["gap".into()], ..ring(&[("1", &["a", "b"])]) });
+        dead_voters.observe(&Ring { problems: vec!["gap".into()], ..ring(&[("1", &["a", "b"])]) }, 2);
         assert_eq!(dead_voters.open().count(), 2, "an incomplete view changes nothing");
-        dead_voters.observe(&ring(&[("1", &["c", "b"]), ("2", &["a"])]));
+        let mut demoted = ring(&[("1", &["b"]), ("2", &["a"])]);
+        demoted.groups[0].learners.push("a".to_owned());
+        dead_voters.observe(&demoted, 2);
+        assert_eq!(dead_voters.open().count(), 2, "a demoted voter is not replaced yet");
+        dead_voters.observe(&ring(&[("1", &["c", "b"]), ("2", &["a"])]), 2);
         assert_eq!((dead_voters.replaced.len(), dead_voters.open().count()), (1, 1));
-        dead_voters.observe(&ring(&[("1", &["c", "b"])]));
+        dead_voters.observe(&ring(&[("1", &["c", "b"])]), 2);
         assert_eq!((dead_voters.replaced.len(), dead_voters.open().count()), (2, 0));
     }
 }

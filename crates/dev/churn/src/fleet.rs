@@ -141,7 +141,7 @@ impl<'a> Fleet<'a> {
     /// Fetches the ring. Records which voters were replaced, and whether any group lacks a live majority.
     pub(crate) fn observe(&mut self) -> Option<Ring> {
         let ring = self.ring()?;
-        self.counts.dead_voters.observe(&ring);
+        self.counts.dead_voters.observe(&ring, self.options.group_size);
         let broken = ring.without_majority(&self.events.alive());
         self.counts.polls += 1;
         self.counts.polls_without_majority += u64::from(!broken.is_empty());

@@ -30,8 +30,10 @@ impl Mistake {
     /// Returns the test case for this bug.
     pub const fn planted(self) -> BugCase {
         let (budget, expected) = self.effect();
-        let nodes = if budget.changes[0] + budget.changes[1] > 0 { 4 } else { 3 };
-        BugCase { mistake: self, scenario: Scenario { name: "planted", nodes, budget, ..BASE }, expected }
+        let demotes =
+            matches!(self, Mistake::DemotesBeforeImport | Mistake::PromotesBeforeImport | Mistake::DemotedAwaitsSource);
+        let nodes = if !demotes && budget.changes[0] + budget.changes[1] > 0 { 4 } else { 3 };
+        BugCase { mistake: self, scenario: Scenario { name: "planted", nodes, budget, demotes, ..BASE }, expected }
     }
 
     const fn effect(self) -> (Budget, Option<Violation>) {
@@ -44,9 +46,12 @@ impl Mistake {
             Mistake::TombstoneAtDecision | Mistake::TombstoneBeforeFlush => (MERGE, Some(Violation::Lost)),
             Mistake::CommitUnseen | Mistake::TombstoneWhileOthersLag => (Budget { crashes: 1, ..one_write }, None),
             Mistake::LearnersNotNotified => (change_source, Some(Violation::Stuck)),
-            Mistake::RemovedNodeKeepsSource => (change_target, Some(Violation::Stuck)),
+            Mistake::RemovedNodeKeepsSource | Mistake::DemotedAwaitsSource => (change_target, Some(Violation::Stuck)),
             Mistake::PermanentStall => (Budget { truncations: 2, ..MERGE }, Some(Violation::Stuck)),
-            Mistake::CountsBeforeImport | Mistake::ChangeWhilePending => (change_target, Some(Violation::Lost)),
+            Mistake::CountsBeforeImport | Mistake::DemotesBeforeImport | Mistake::ChangeWhilePending => {
+                (change_target, Some(Violation::Lost))
+            }
+            Mistake::PromotesBeforeImport => (Budget { changes: [2, 0], ..MERGE }, Some(Violation::Lost)),
             Mistake::ChangeBeforeApplied => (change_source, Some(Violation::Lost)),
             Mistake::CommitWithoutTail => (one_write, Some(Violation::Lost)),
             Mistake::AbortAfterCommit => (REPARTITION, Some(Violation::RingGapOrOverlap)),

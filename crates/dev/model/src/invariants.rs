@@ -192,6 +192,7 @@ fn all_is_done(ledger: &Ledger, state: &State) -> bool {
         machine.pending.is_none()
             && machine.outbox().next().is_none()
             && machine.members.iter().all(up_to_date)
+            && state.group(group).initial_members.iter().filter(|node| ledger.is_demoted(group, *node)).all(up_to_date)
             && state.live(group).all(|node| !ledger.was_removed(group, node))
     })
 }

@@ -121,6 +121,8 @@ pub struct Rules {
     /// True if the source group of a range transfer learns that the transfer committed only after every member of the
     /// target group has imported the data.
     pub waits_for_imports: bool,
+    /// True if a member that a configuration omits is demoted instead of removed.
+    pub demotes: bool,
 }
 
 /// The state derived from the two logs: state machines, committed range transfers and expected data.

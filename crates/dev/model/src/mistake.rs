@@ -50,4 +50,10 @@ pub enum Mistake {
     SnapshotOfTaken,
     /// A merge commit does not remove the decisions for the merged group from the outbox.
     OutboxKeepsMergedGroup,
+    /// A demotion does not wait until a majority of the remaining voters has imported the source's data.
+    DemotesBeforeImport,
+    /// A demoted member counts towards the quorum of its promotion before importing the source's data.
+    PromotesBeforeImport,
+    /// A demoted member installs no snapshot, although its peers have deleted the source group that it waits for.
+    DemotedAwaitsSource,
 }

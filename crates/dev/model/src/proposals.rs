@@ -242,7 +242,7 @@ impl ActiveLeader<'_> {
     }
 
     /// Proposes membership changes in which a learner becomes a member, either as an additional member or as a
-    /// replacement.
+    /// replacement. In a scenario with demotions, any of the initial members become the voters instead.
     fn changes(&self, entries: &mut Vec<Entry>) {
         let has_pending = self.machine.pending.is_some() && !self.ledger.has_bug(Mistake::ChangeWhilePending);
         let behind = self.applied < self.ledger.len(self.group) && !self.ledger.has_bug(Mistake::ChangeBeforeApplied);
@@ -250,6 +250,12 @@ impl ActiveLeader<'_> {
             return;
         }
         let members = self.machine.members;
+        if self.ledger.rules.demotes {
+            let initial = self.state.group(self.group).initial_members;
+            let nexts = (1..1 << NODES).map(Members).filter(|next| next.within(initial) && *next != members);
+            entries.extend(nexts.map(Entry::Configuration));
+            return;
+        }
         let joined = |node: &NodeIndex| {
             !members.contains(*node)
                 && !self.ledger.was_removed(self.group, *node)
@@ -287,8 +293,12 @@ impl ActiveLeader<'_> {
 
     fn can_vote(&self, node: NodeIndex, entry: Entry) -> bool {
         let (own, leader) = (self.state.replica(self.group, node), self.state.replica(self.group, self.node));
+        let members = self.machine.members;
+        let is_demotion = matches!(entry, Entry::Configuration(next) if next.within(members));
         let counts = !matches!(entry, Entry::Configuration(_))
             || self.ledger.has_bug(Mistake::CountsBeforeImport)
+            || self.ledger.has_bug(Mistake::DemotesBeforeImport) && is_demotion
+            || self.ledger.has_bug(Mistake::PromotesBeforeImport) && self.ledger.is_demoted(self.group, node)
             || self.ledger.has_imported(&self.state.nodes, self.group, node);
         own.is_live()
             && own.log_end >= leader.log_start

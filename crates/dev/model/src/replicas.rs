@@ -191,7 +191,16 @@ impl Ledger {
     /// True if the node is a former member of the group.
     pub fn was_removed(&self, group: GroupId, node: NodeIndex) -> bool {
         let members = |upto| self.machine(group, upto).members;
-        !self.decided(group).members.contains(node) && (0..=self.len(group)).any(|upto| members(upto).contains(node))
+        !self.rules.demotes
+            && !self.decided(group).members.contains(node)
+            && (0..=self.len(group)).any(|upto| members(upto).contains(node))
+    }
+
+    /// True if the node has lost its vote in the group, but remains a learner.
+    pub fn is_demoted(&self, group: GroupId, node: NodeIndex) -> bool {
+        self.rules.demotes
+            && self.machine(group, 0).members.contains(node)
+            && !self.decided(group).members.contains(node)
     }
 
     /// True if the replica on `node` needs a snapshot and may install the snapshot of node `from`.
@@ -231,6 +240,9 @@ impl Ledger {
         let Some(commit) = self.stalled_at(nodes, group, node) else { return false };
         let source_group = group.other();
         let (colocated, helper) = (replica(nodes, source_group, node), replica(nodes, source_group, from));
+        if self.has_bug(Mistake::DemotedAwaitsSource) && self.is_demoted(group, node) {
+            return false;
+        }
         let can_reach_seal = colocated.is_live() && colocated.store.applied <= commit.seal;
         if !can_reach_seal {
             return true;

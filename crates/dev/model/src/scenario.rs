@@ -27,6 +27,9 @@ pub struct Scenario {
     /// True if the source group of a range transfer learns that the transfer committed only after every member of the
     /// target group has imported the transferred data. Valid only for scenarios with a single repartition.
     pub waits_for_imports: bool,
+    /// True if membership changes only demote and promote the initial members. A demoted member keeps its replica and
+    /// may follow the log, but no quorum or transfer waits for it.
+    pub demotes: bool,
     /// The witnesses that the exploration must reach.
     pub expects: &'static [Witness],
 }
@@ -57,6 +60,7 @@ pub const BASE: Scenario = Scenario {
     budget: NOTHING,
     single_steps: false,
     waits_for_imports: false,
+    demotes: false,
     expects: &[],
 };
 
@@ -205,6 +209,31 @@ pub const SCENARIOS: &[Scenario] = &[
         expects: &[Witness::ChangesAfterCommit, Witness::DestroysRemoved, Witness::NeedsSnapshot],
         ..BASE
     },
+    Scenario {
+        name: "merge-and-demote",
+        about: "G demotes members and promotes them again, before or after it merges S into itself",
+        budget: Budget { changes: [2, 0], ..MERGE },
+        demotes: true,
+        expects: &[Witness::DemotedNeedsSnapshot, Witness::PromotesAfterCommit, Witness::Tombstoned],
+        ..BASE
+    },
+    Scenario {
+        name: "demote-both-and-merge",
+        about: "both groups demote members, and then S merges into G; a node crashes",
+        budget: Budget { changes: [1, 1], crashes: 1, ..MERGE },
+        demotes: true,
+        expects: &[Witness::CommitsAfterChange, Witness::DemotedNeedsSnapshot, Witness::Tombstoned],
+        ..BASE
+    },
+    Scenario {
+        name: "shift-and-demote",
+        about: "G demotes members around a repartition, so that S learns of the commit before they have imported",
+        budget: Budget { changes: [1, 0], truncations: 1, ..REPARTITION },
+        demotes: true,
+        waits_for_imports: true,
+        expects: &[Witness::ChangesAfterCommit, Witness::DemotedNeedsSnapshot, Witness::RetainsData],
+        ..BASE
+    },
 ];
 
 impl Scenario {
@@ -244,7 +273,12 @@ impl Scenario {
     pub const fn with(self, mistake: Option<Mistake>) -> Exploration {
         Exploration {
             scenario: self,
-            rules: Rules { mistake, single_steps: self.single_steps, waits_for_imports: self.waits_for_imports },
+            rules: Rules {
+                mistake,
+                single_steps: self.single_steps,
+                waits_for_imports: self.waits_for_imports,
+                demotes: self.demotes,
+            },
         }
     }
 }

@@ -45,6 +45,10 @@ pub enum Witness {
     WaitsForImport,
     /// A log was truncated.
     Truncates,
+    /// A demoted member of the target group needs a snapshot to obtain the transferred data.
+    DemotedNeedsSnapshot,
+    /// A member is demoted after a commit, and then promoted.
+    PromotesAfterCommit,
 }
 
 impl Witness {
@@ -66,8 +70,9 @@ impl Witness {
             Witness::AbortsAfterVote => aborts.any(|(operation, _)| ledger.vote(operation).is_some()),
             Witness::Tombstoned => committed(Kind::Merge) && is_quiescent(ledger, state),
             Witness::Stalls => everywhere().any(|(group, node)| ledger.stalled_at(&state.nodes, group, node).is_some()),
-            Witness::NeedsSnapshot => everywhere().any(|(group, node)| {
-                ledger.stalled_at(&state.nodes, group, node).is_some()
+            Witness::NeedsSnapshot | Witness::DemotedNeedsSnapshot => everywhere().any(|(group, node)| {
+                (self == Witness::NeedsSnapshot || ledger.is_demoted(group, node))
+                    && ledger.stalled_at(&state.nodes, group, node).is_some()
                     && (0..NODES).any(|from| ledger.can_install_snapshot(&state.nodes, group, node, from))
             }),
             Witness::RetainsData => {
@@ -96,6 +101,11 @@ impl Witness {
                 let target = commit.operation.coordinator;
                 changed_between(ledger, target, 0, commit.decided)
                     || changed_between(ledger, target.other(), 0, commit.seal)
+            }),
+            Witness::PromotesAfterCommit => commits(ledger).any(|commit| {
+                let target = commit.operation.coordinator;
+                let (then, now) = (ledger.machine(target, commit.decided), ledger.decided(target));
+                then.members == now.members && then.configuration < now.configuration
             }),
             Witness::DestroysRemoved => everywhere()
                 .any(|(group, node)| ledger.was_removed(group, node) && !state.replica(group, node).is_live()),

@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use scatter_model::action::Action;
 use scatter_model::invariants::{Violation, violation};
-use scatter_model::ledger::{Ledger, Rules};
+use scatter_model::ledger::Ledger;
 use scatter_model::mistake::Mistake;
 use scatter_model::scenario::{BASE, Exploration, MERGE, REPARTITION, SCENARIOS, Scenario};
 use scatter_model::state::{Budget, State};
@@ -62,6 +62,14 @@ fn opposite_merges_are_safe() {
 fn merge_retry_is_safe() {
     let budget = Budget { merges: [2, 0], duplicates: 1, ..MERGE };
     assert_safe(budget, 3, &[Witness::CommitsAfterAbort, Witness::LatePrepare, Witness::Tombstoned]);
+}
+
+#[test]
+fn merge_with_demotion_is_safe() {
+    let (budget, expects) = (Budget { changes: [1, 0], ..MERGE }, &[Witness::DemotedNeedsSnapshot]);
+    let report = Scenario { budget, demotes: true, expects, ..BASE }.with(None).explore(THREADS);
+    assert!(report.counterexample.is_none(), "{:#?}", report.counterexample);
+    assert_eq!(report.unseen, []);
 }
 
 /// This test skips three bugs that take too long to find by search. Separate tests replay their counterexamples. Two of
@@ -184,7 +192,7 @@ fn walk(scenario: &Scenario, mut seed: u64) -> Vec<State> {
     let mut state = scenario.initial_states()[0];
     let mut states = vec![state];
     for _ in 0..60 {
-        let ledger = Ledger::of(&state.groups, Rules::default());
+        let ledger = Ledger::of(&state.groups, exploration.rules);
         let mut actions: Vec<Action> = Vec::new();
         exploration.actions(&ledger, &state, &mut actions);
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

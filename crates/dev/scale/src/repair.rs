@@ -16,7 +16,7 @@ use crate::world::{GROUP_BYTES, Shape, below, configuration, draw_members, hint,
 use scatter_core::group::Descriptor;
 use scatter_core::policy::{
     Action, Budget, Busy, Cost, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Outcome, Reason,
-    RoundTrips, Settings, Situation, decide, incoming_limit,
+    Replication, RoundTrips, Settings, Situation, decide, incoming_limit,
 };
 use scatter_core::rng::Rng;
 use scatter_core::time::Instant;
@@ -300,6 +300,7 @@ impl Cluster {
             load,
             work_permille: 0,
             busy: of.in_progress.as_ref().map(|_| Busy::ChangingMembers),
+            replication: &Replication::default(),
             predecessor: neighbour(group + count - 1),
             successor: neighbour(group + 1),
             round_trips: &RoundTrips::default(),
@@ -349,9 +350,11 @@ impl Cluster {
                 CHANGE_DURATION + longest
             }
             Action::TransferLeader { .. } => Duration::ZERO,
-            Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => {
-                CHANGE_DURATION
-            }
+            Action::Demote { .. }
+            | Action::Split { .. }
+            | Action::Merge { .. }
+            | Action::Repartition { .. }
+            | Action::Nothing => CHANGE_DURATION,
         };
         self.own_departure(group, &action, true);
         self.groups[group].in_progress = Some((self.now.after(takes), action));
@@ -386,7 +389,11 @@ impl Cluster {
                 alive
             }
             // The modelled load never triggers these actions.
-            Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => false,
+            Action::Demote { .. }
+            | Action::Split { .. }
+            | Action::Merge { .. }
+            | Action::Repartition { .. }
+            | Action::Nothing => false,
         };
         let outcome = if succeeded { Outcome::Done } else { Outcome::Failed };
         self.groups[group].memory.ended(outcome, &self.settings, self.now, &mut self.rng);

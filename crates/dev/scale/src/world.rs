@@ -143,6 +143,7 @@ pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> N
         incoming: 0,
         leaders,
         draining: false,
+        stopping: false,
         free_disk_bytes: 1 << 40,
         settings: Some(scatter_core::policy::Settings::default().shared()),
         reported_at: Instant(0),

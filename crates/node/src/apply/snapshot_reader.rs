@@ -31,8 +31,7 @@ impl SnapshotReader {
         Ok(Self { readings })
     }
 
-    /// Queues a chunk read. The queue is bounded, because each receiver requests one chunk at a time, and a
-    /// repeated request is dropped.
+    /// Queues a chunk read. The queue is bounded, because each snapshot limits its pending reads.
     pub(super) fn read(&self, reading: ChunkRead<RocksView>) {
         if reading.is_duplicate() {
             return;

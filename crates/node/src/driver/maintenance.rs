@@ -20,8 +20,8 @@ use std::time::Duration;
 /// eviction.
 const FAR_ROUTES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A restarted short-lived node runs no policies for this long. After a restart of the whole cluster, it would
-/// otherwise replace the members that start a moment later, or that gossip does not list yet.
+/// A restarted short-lived node runs no policies for this long if a member is absent. After a restart of the whole
+/// cluster, it would otherwise replace the members that start a moment later, or that gossip does not list yet.
 const RESTART_GRACE: Duration = Duration::from_secs(10);
 
 impl Driver {
@@ -92,6 +92,7 @@ impl Driver {
             // The node does not report the first phase of a shutdown, the leadership transfers, as draining. Otherwise
             // the policies would move replicas off a node that might only be restarting.
             draining: self.draining || is_failing || lacks_space || self.phase == Phase::Stopping,
+            stopping: self.stop_announced_at.is_some(),
             full,
             // The drain of a degraded node does not wait for room in its zone, which unusable replicas cannot afford.
             degraded: is_failing || lacks_space || is_slow && self.policy_runner.runner.settings.switches.leaders,
@@ -137,16 +138,26 @@ impl Driver {
             hint.health = Health::Dead { since: Instant(0) };
         }
         if self.policy_runner.trusts_refusals {
-            if self.identity.boot > 1 && gossip.uptime(now) < RESTART_GRACE {
+            let has_restarted = self.identity.boot > 1 && gossip.uptime(now) < RESTART_GRACE;
+            self.mark_refusing_nodes(now, &mut hints);
+            if has_restarted && self.misses_member(&hints) {
                 return;
             }
-            self.mark_refusing_nodes(now, &mut hints);
         }
         let Some(gossip) = &self.gossip else { return };
         let host = LocalHost { now, node: &self.node, serving: &self.serving, gossip };
         for command in self.policy_runner.poll(&host, hints, &round_trips) {
             self.spawn_policy_command(command);
         }
+        for group in self.policy_runner.runner.take_interruptions() {
+            self.step(Input::InterruptChange { group });
+        }
+    }
+
+    /// Returns true if a member of a local group is not known to be alive.
+    fn misses_member(&self, hints: &[NodeHint]) -> bool {
+        let alive = BTreeSet::from_iter(hints.iter().filter(|hint| hint.health == Health::Alive).map(|hint| hint.node));
+        self.node.members().any(|(member, _)| !alive.contains(&member.node))
     }
 
     /// Marks the nodes whose hosts refuse connections as dead, so that no membership change waits for them.

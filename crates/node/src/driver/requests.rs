@@ -61,6 +61,10 @@ impl Driver {
                 let add = add.into_iter().map(|member| (member.node, member.address)).collect();
                 self.step(Input::ChangeMembers { request, group, add, remove, version, is_repair });
             }
+            Event::Demote { group, nodes, version, waiter } => {
+                let request = self.register_request(PendingRequest::Admin(waiter, group));
+                self.step(Input::Demote { request, group, nodes, version: Some(version) });
+            }
             Event::TransferLeader { group, to, waiter } => {
                 let own = self.node.id();
                 let to = to.or_else(|| self.transferee(group));

@@ -4,13 +4,15 @@
 //! ```text
 //!   SIGTERM ──► transfer leaderships, keep serving ──► HTTP has drained ──► reject new writes ──► exit
 //! ```
+//!
+//! With `policy.short_lived_nodes`, the node also announces its shutdown, and keeps voting while a demotion is due.
 
 use super::Driver;
 use scatter_core::Input;
 use scatter_core::entry::DiskSpace;
-use scatter_core::policy::Busy;
+use scatter_core::policy::{Busy, Nodes, STOP_ANNOUNCEMENT_TIME, awaits_demotion, demotion_floor};
 use scatter_core::time::Instant;
-use scatter_core::types::{Ballot, GroupId, NodeId, RequestId};
+use scatter_core::types::{Ballot, FeatureLevel, GroupId, NodeId, RequestId};
 use scatter_service::process::EXIT_GRACE_PERIOD;
 use std::time::Duration;
 
@@ -55,6 +57,25 @@ impl Driver {
         self.phase = self.phase.max(phase);
         self.next_transfer_scan = Instant(0);
         self.adapt_intake();
+        if self.policy_runner.runner.agreed().demotes && self.stop_announced_at.is_none() {
+            self.stop_announced_at = Some(crate::clock::instant());
+            self.publish_view();
+        }
+    }
+
+    /// Returns true if a group may need this stopping node's vote for a demotion.
+    fn is_needed_for_demotion(&self, now: Instant) -> bool {
+        let (Some(since), Some(gossip)) = (self.stop_announced_at, &self.gossip) else { return false };
+        let (waited, settings) = (now.since(since), self.policy_runner.runner.agreed());
+        let nodes = Nodes::new(gossip.node_hints(self.policy_runner.capacity()));
+        let groups = self.serving.groups.load();
+        waited < self.policy_runner.demotion_timeout
+            && groups.iter().filter(|replica| replica.level >= FeatureLevel::GROWTH).any(|replica| {
+                let members = &replica.configuration;
+                members.voters().any(|voter| voter.node == self.node.id())
+                    && members.voters().count() > demotion_floor(settings)
+                    && (waited < STOP_ANNOUNCEMENT_TIME || awaits_demotion(members, &nodes, settings))
+            })
     }
 
     /// Transfers all leaderships if this node is low on disk space or cannot read its disk. Such a leader would reject
@@ -86,19 +107,20 @@ impl Driver {
     /// waiting again for a preferred member that cannot catch up.
     fn next_transferee(&self, group: GroupId) -> Option<NodeId> {
         match self.transfers.contains_key(&group) {
-            true => self.node.successor(group, |_| true),
+            true => self.node.successor(group, |node| self.gossip.as_ref().is_none_or(|it| !it.is_stopping(node))),
             false => self.transferee(group),
         }
     }
 
-    /// Starts a leadership transfer for each group that this node leads.
+    /// Starts a leadership transfer for each group that this node leads, and checks for demotions that are due.
     ///
     /// A transfer can fail because the group is busy, or because the transferee has just restarted and may not vote
     /// yet. This node then remains or becomes leader, and a later call retries.
-    pub(super) fn transfer_leaderships(&mut self) {
+    pub(super) fn advance_shutdown(&mut self) {
         let now = crate::clock::instant();
         if now >= self.next_transfer_scan {
             self.next_transfer_scan = now.after(self.scan_interval());
+            self.awaits_demotion = self.is_needed_for_demotion(now);
             self.transfer_leaderships_if(|_, _| true);
         }
     }
@@ -124,6 +146,10 @@ impl Driver {
             .collect();
         for (group, to, ballot) in led {
             self.transfers.insert(group, LeadershipTransfer { ballot, at: now });
+            if self.stop_announced_at.is_some() {
+                // A membership change would block the transfer, and only the next leader can demote this node.
+                self.step(Input::InterruptChange { group });
+            }
             self.next_request += 1;
             self.step(Input::TransferLeader { request: RequestId(self.next_request), group, to });
         }

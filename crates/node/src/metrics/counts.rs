@@ -68,7 +68,7 @@ const SPLIT: usize = 2;
 
 /// The policy actions and outcomes. The counter index of a pair is `action * OUTCOMES.len() + outcome`. One more
 /// counter, for blocked actions, comes last.
-const ACTIONS: [&str; 5] = ["change_members", "transfer_leader", "split", "merge", "repartition"];
+const ACTIONS: [&str; 6] = ["change_members", "demote", "transfer_leader", "split", "merge", "repartition"];
 const OUTCOMES: [&str; 3] = ["done", "refused", "failed"];
 
 /// The number of snapshot counters: snapshots sent, bytes sent, snapshots installed and bytes received.

@@ -375,6 +375,9 @@ impl Link {
                 (Rc::new(Writer::Socket(Rc::clone(&stream), Rc::clone(&acks))), CloseWatcher::Socket(stream, acks))
             }
             Channel::Bulk => {
+                if let Err(error) = scatter_wire::platform::widen_send_buffer(stream.socket()) {
+                    tracing::debug!(%error, "cannot enlarge the send buffer of a bulk connection");
+                }
                 let (written, ended) = self.inner.bulk_io.write(stream, acks)?;
                 (Rc::new(Writer::Bulk(written)), CloseWatcher::Bulk(ended))
             }

@@ -135,7 +135,8 @@ impl Default for TransportConfig {
             reconnect_for: Duration::from_secs(5),
             // After a failure, each of thousands of groups sends several messages at once.
             control_queue: QueueLimits { frames: 32_768, bytes: 64 << 20 },
-            bulk_queue: QueueLimits { frames: 4096, bytes: 8 << 20 },
+            // One snapshot's window, and a chunk of each other pinned snapshot.
+            bulk_queue: QueueLimits { frames: 4096, bytes: 12 << 20 },
             max_connections: 4096,
             max_clients: 3072,
             max_client_requests: 10_240,

@@ -101,6 +101,8 @@ pub struct Observer {
     split_by_non_member: BTreeSet<GroupId>,
     /// The node on each host.
     nodes: BTreeMap<usize, NodeId>,
+    /// The number of decided configurations that demote voters.
+    pub(crate) demotions: usize,
 }
 
 impl Observer {

@@ -4,6 +4,7 @@ use crate::history::Time;
 use crate::invariants::{CheckResult, require};
 use crate::plan::SECOND;
 use scatter_core::applier::ApplyOutput;
+use scatter_core::group::snapshot::WindowRequest;
 use scatter_core::input::Input;
 use scatter_core::message::SnapshotPiece;
 use scatter_core::types::{GroupId, ReplicaName, Slot};
@@ -47,6 +48,14 @@ impl SnapshotRequests {
         self.reading.retain(|_, (.., requested)| now - *requested < TIMEOUT);
         for input in &done.inputs {
             let Input::SnapshotRead { to, piece, .. } = input else { continue };
+            let request = piece.cursor.as_ref().and_then(WindowRequest::parse);
+            if request.is_some() && piece.snapshot == 0 && piece.slot != Slot(0) {
+                // The snapshot is pinned, but the request yields no chunk.
+                if request == Some(WindowRequest::Release) {
+                    self.reading.remove(to);
+                }
+                continue;
+            }
             // Compare the snapshot IDs, because a delayed reply can make the replica request an earlier snapshot again.
             // The host need not have kept that snapshot.
             let was_read = self.reading.remove(to).is_some_and(|(snapshot, ..)| snapshot == requested);
@@ -68,6 +77,8 @@ impl SnapshotRequests {
     pub(crate) fn on_done_under_faults(&mut self, done: &ApplyOutput) {
         for input in &done.inputs {
             match input {
+                Input::SnapshotRead { piece, .. } if piece.cursor.as_ref().and_then(WindowRequest::parse).is_some() => {
+                }
                 Input::SnapshotRead { to, piece, .. } if piece.snapshot == 0 => drop(self.early.insert(*to)),
                 Input::SnapshotRead { to, piece, .. } => {
                     self.newest = self.newest.max(piece.snapshot);

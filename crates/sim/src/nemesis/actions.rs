@@ -1,6 +1,6 @@
 //! Scheduled actions that end or continue a fault, and the healing of all faults.
 
-use super::{membership, steps, triggers};
+use super::{membership, steps, stops, triggers};
 use crate::history::Time;
 use crate::invariants::CheckResult;
 use crate::network::Cut;
@@ -53,6 +53,8 @@ pub enum Action {
     Drain(usize, bool),
     /// Check whether a trigger's condition holds.
     PollTrigger(triggers::Trigger),
+    /// Check whether a stopping process may exit.
+    PollStop(stops::Stop),
     /// Run unsafe recovery for the groups that lost their majority.
     Recover,
     /// Restart a host with its old disk after the other nodes have fenced its node, that is, banned its ID.
@@ -122,7 +124,7 @@ impl World {
             Action::RestoreWallClock(host) => self.hosts[host].clock.set_wall_offset(0),
             Action::InjectStepFault(victims, fault) if !self.nemesis.stopped => self.inject_step_fault(&victims, fault),
             Action::ChangeMembers(group) if !self.nemesis.stopped => return self.request_random_members_of(group),
-            Action::CrashLeader(group) if !self.nemesis.stopped => {
+            Action::CrashLeader(group) if !self.nemesis.stopped && !self.nemesis.is_paused => {
                 if let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) {
                     self.crash_and_start(host);
                 }
@@ -147,6 +149,7 @@ impl World {
             | Action::Restart(_)
             | Action::SlowDisk(_)
             | Action::Isolate(..) => {}
+            Action::PollStop(stop) => return self.poll_stop(stop),
             Action::Recover => return self.recover_lost(),
             Action::RestartFenced(host) => return self.restart_fenced(host),
             Action::RedeliverProposal(from, to) if !self.nemesis.stopped => self.redeliver_proposal(from, to),
@@ -224,6 +227,9 @@ impl World {
             self.hosts[host].paused_until = self.hosts[host].paused_until.min(self.now);
             self.hosts[host].disk_space = DiskSpace::Enough;
             self.hosts[host].draining = false;
+            if self.is_stopping(host) {
+                self.crash(host);
+            }
             let home = self.hosts[host].home.clone();
             if self.hosts[host].address != home {
                 self.crash(host);

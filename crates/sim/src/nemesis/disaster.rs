@@ -25,7 +25,7 @@ const MAX_DISASTERS: usize = 2;
 /// The groups and nodes lost in disasters.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    /// The groups without a majority, each with its surviving voters.
+    /// The groups without a majority, each with its surviving voters and demoted members.
     groups: BTreeMap<GroupId, Vec<NodeId>>,
     /// The nodes that the operator must fence.
     fenced: BTreeSet<NodeId>,
@@ -173,11 +173,13 @@ impl World {
         });
         let living = statuses.filter(|status| !self.nemesis.lost.fenced.contains(&status.replica.node));
         let ahead = living.max_by_key(|status| status.decided).map(|status| (status.replica, status.decided));
+        let mut voters = known.map(voters).unwrap_or_default();
+        voters.extend(survivors.iter().filter(|node| self.observer.is_demoted(group, **node)));
         RecoveryOrder {
             survivors,
             claims: self.claims(),
             configuration_version: known.map(|known| known.version).unwrap_or_default(),
-            voters: known.map(voters).unwrap_or_default(),
+            voters,
             ahead,
             asks_for: None,
         }
@@ -243,6 +245,8 @@ impl World {
                 let mut left = voters(configuration);
                 left.retain(|node| !gone(node));
                 if left.len() < configuration.majority() {
+                    let learners = configuration.members.iter().filter(|it| it.role == Role::Learner).map(|it| it.node);
+                    left.extend(learners.filter(|node| !gone(node) && self.observer.is_demoted(group, *node)));
                     left.sort_unstable();
                     lost.insert(group, left);
                 }

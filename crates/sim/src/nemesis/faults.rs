@@ -69,6 +69,7 @@ impl World {
                 }
                 self.crash_and_start(host);
             }
+            Fault::Reclaim => self.reclaim_voters(),
             Fault::LongOutage => self.start_long_outage(),
             Fault::Pause | Fault::Suspend | Fault::StallLoop | Fault::StallApply => self.pause(fault),
             Fault::FailCalls => {

@@ -55,7 +55,9 @@ impl World {
             }
             Message::Accepted { .. } => self.drops_acks_from(from),
             Message::Decided { .. } => self.nemesis.drop_catch_up_to == Some(to),
-            Message::SnapshotChunk { .. } => self.nemesis.drop_snapshots_to == Some(to),
+            Message::SnapshotChunk { .. } => {
+                self.nemesis.drop_snapshots_to == Some(to) || self.nemesis.endless_copies.contains(&to)
+            }
             _ => false,
         }
     }

@@ -17,12 +17,17 @@ pub(super) fn add(plan: &mut Plan, seed: u64) {
     let mut random = Random::new(seed.rotate_left(32) ^ SALT);
     plan.has_damage |= random.permille(250);
     plan.has_admission |= random.permille(330);
+    // The stories of this profile need their own policies and disks.
+    if plan.profile == Profile::ShortLived {
+        return;
+    }
     if random.permille(460) && plan.policies.is_none() {
         let mut policies = PolicyPlan::draw(&mut random, plan);
         (policies.settings.target_size, policies.settings.min_size) = (plan.founders, plan.founders - random.index(2));
         policies.is_added = true;
         plan.policies = Some(policies);
     }
+    super::short_lived::add(plan, seed);
     let data_bytes = plan.data_bytes();
     if let Some(policies) = &mut plan.policies {
         policies.topology = Some(Topology::draw(&mut random, plan.hosts, policies.zones, data_bytes));

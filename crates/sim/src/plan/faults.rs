@@ -58,7 +58,12 @@ pub(super) fn extra_faults_of(profile: Profile) -> Vec<Fault> {
 pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
     use Fault::*;
     match profile {
-        Profile::Calm | Profile::Copies | Profile::Degraded | Profile::Overload | Profile::Damage => vec![],
+        Profile::Calm
+        | Profile::Copies
+        | Profile::Degraded
+        | Profile::Overload
+        | Profile::Damage
+        | Profile::ShortLived => vec![],
         Profile::Lossy => vec![BadNetwork, Flap, Pause],
         Profile::Partitions => {
             vec![Partition, Partition, Isolate, Isolate, OneWay, Flap, BadNetwork, StaleHeartbeatSet, StaleHeartbeatSet]

@@ -123,7 +123,7 @@ impl World {
     }
 
     /// Waits until one of `hosts` leads, then sends it writes. Every replica receives a test read after each write.
-    fn write_among(&mut self, trio: &Trio, hosts: &[usize]) -> CheckResult {
+    pub(super) fn write_among(&mut self, trio: &Trio, hosts: &[usize]) -> CheckResult {
         let group = trio.group;
         let leader = |world: &Self| hosts.iter().copied().find(|host| world.leads(*host, group));
         self.idle_until(STEP_TIMEOUT, |world| leader(world).is_some())?;

@@ -3,7 +3,7 @@
 use super::{Process, check, read_clock};
 use crate::socket::RoundTrip;
 use libc::pid_t;
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
@@ -58,6 +58,25 @@ pub fn processes() -> Vec<Process> {
 /// Makes the connection fail when data stays unacknowledged for `timeout`.
 pub fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
+}
+
+/// Lets the connection keep 8 MiB in flight, if `net.core.wmem_max` allows it. By default the kernel's own tuning stops
+/// at 4 MiB, which is too little for a distant peer.
+pub fn widen_send_buffer(stream: &TcpStream) -> io::Result<()> {
+    const BUFFER_BYTES: usize = 8 << 20;
+    const UNSENT_BYTES: u32 = 512 << 10;
+    // A fixed size ends the tuning for good, so try it on another socket. The kernel doubles the requested size.
+    let trial = Socket::new(Domain::for_address(stream.local_addr()?), Type::STREAM, None)?;
+    trial.set_send_buffer_size(BUFFER_BYTES / 2)?;
+    let limits = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_wmem")?;
+    let tuned: usize = limits.split_whitespace().last().unwrap_or_default().parse().map_err(io::Error::other)?;
+    if trial.send_buffer_size()? <= tuned {
+        return Ok(());
+    }
+    let socket = SockRef::from(stream);
+    // A full buffer is writable only after a third has drained, so a slow link would look stalled.
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES)?;
+    socket.set_send_buffer_size(BUFFER_BYTES / 2)
 }
 
 /// Returns the round-trip time of a connection, if available.

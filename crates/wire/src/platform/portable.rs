@@ -72,6 +72,11 @@ pub fn set_user_timeout(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing, so the system's own tuning applies.
+pub fn widen_send_buffer(_: &TcpStream) -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns `None`, because no portable call reports the round-trip time.
 #[must_use]
 pub fn round_trip(_: &TcpStream) -> Option<RoundTrip> {

@@ -338,6 +338,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl operations",
     ),
     (
+        "few_nodes",
+        "The cluster has fewer usable nodes than `policy.target_size`, so its groups have fewer copies than intended.",
+        "Add nodes, or lower that setting on all nodes. List the current nodes:",
+        "scatterctl nodes",
+    ),
+    (
         "short_lifetimes",
         "A group that loses its majority for good needs an unsafe recovery. Nodes that fail together raise the risk.",
         "Change the settings on all nodes and restart them one at a time. Check the group sizes:",

@@ -3,8 +3,9 @@
 //! The warning does not change the exit code, because it lasts for days and the rollout that fixes it must not wait.
 
 use super::Findings;
-use super::loss_model::{Model, YEAR_SECONDS};
+use super::loss_model::{FEWEST_VOTERS, Model, YEAR_SECONDS};
 use crate::admin_api::list;
+use scatter_protocol::types::FeatureLevel;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,8 +42,8 @@ fn lower_limit(count: f64) -> f64 {
     count * (1.0 - 1.0 / (9.0 * count) - 1.2816 / (3.0 * count.sqrt())).powi(3)
 }
 
-/// Adds a note if the `groups` of `/v1/ring` are unsafe at the lifetimes that the `nodes` of `/v1/health` report.
-pub(super) fn check(groups: &[Value], nodes: &[Value], notes: &mut Findings) {
+/// Adds a note if the groups of `/v1/ring` are unsafe at the lifetimes that the `nodes` of `/v1/health` report.
+pub(super) fn check(ring: &Value, nodes: &[Value], notes: &mut Findings) {
     let reports: Vec<Report> = nodes.iter().filter_map(|node| Report::deserialize(&node["lifetimes"]).ok()).collect();
     // All nodes see the same departures, so a sum would overstate the evidence.
     let Some(longest) = reports.iter().max_by(|a, b| a.node_seconds.total_cmp(&b.node_seconds)) else { return };
@@ -53,9 +54,18 @@ pub(super) fn check(groups: &[Value], nodes: &[Value], notes: &mut Findings) {
     let wait = reports.iter().map(|report| report.wait_seconds).fold(0.0, f64::max);
     let copy = reports.iter().map(|report| report.copy_seconds).fold(0.0, f64::max);
     let rate = f64::from(departures) / node_seconds;
-    let likely = Model { nodes: nodes.len(), departures_per_node_second: rate, repair_seconds: wait + copy };
+    let floor = demotion_floor(nodes);
+    let mut settings = nodes.iter().filter_map(|node| node.get("settings"));
+    let is_short_lived = settings.all(|settings| settings["policy.short_lived_nodes"] == true);
+    let likely = Model {
+        nodes: nodes.len(),
+        departures_per_node_second: rate,
+        wait_seconds: wait,
+        copy_seconds: copy,
+        demotes_to: floor.filter(|_| is_short_lived),
+    };
     let optimistic = Model { departures_per_node_second: lower_limit(departures.into()) / node_seconds, ..likely };
-    let sets = voter_sets(groups);
+    let sets = voter_sets(ring, nodes.len());
     let Some(smallest) = sets.keys().next() else { return };
     let seconds_to_loss = |model: Model| {
         sets.iter().map(|(size, count)| model.seconds_to_loss(*size, *count).recip()).sum::<f64>().recip()
@@ -72,17 +82,29 @@ pub(super) fn check(groups: &[Value], nodes: &[Value], notes: &mut Findings) {
         span(wait + copy),
         span(seconds_to_loss(likely))
     );
-    for text in [observed, risk, remedy(likely, sets.values().sum(), wait)] {
+    for text in [observed, risk, remedy(likely, sets.values().sum(), floor)] {
         notes.add(KIND, text, None, None);
     }
 }
 
-/// Counts the distinct sets of voters by their size. Groups with the same voters fail together.
-fn voter_sets(groups: &[Value]) -> BTreeMap<usize, usize> {
+/// Returns how many voters demotions would leave, or `None` if the feature level or a setting forbids them.
+fn demotion_floor(nodes: &[Value]) -> Option<usize> {
+    let level = nodes.iter().filter_map(|node| node["feature_level"].as_u64()).min()?;
+    let min_sizes = nodes.iter().filter_map(|node| usize::deserialize(&node["min_size"]).ok());
+    let repairs = nodes.iter().all(|node| node["settings"]["policy.resilience"] != false);
+    (repairs && level >= u64::from(FeatureLevel::GROWTH.0)).then(|| min_sizes.fold(FEWEST_VOTERS, usize::max))
+}
+
+/// Counts the distinct sets of voters by their size. Groups with the same voters fail together. Learners count up to
+/// the target size, because the model already covers the time for which a group is shrunken.
+fn voter_sets(ring: &Value, live_nodes: usize) -> BTreeMap<usize, usize> {
+    let target = usize::deserialize(&ring["target_size"]).unwrap_or(0).min(live_nodes);
     let (mut seen, mut counts) = (BTreeSet::new(), BTreeMap::new());
-    for group in groups {
-        let voters = list(group, "members").iter().filter(|member| member["role"] != "learner");
-        let voters: BTreeSet<&str> = voters.filter_map(|member| member["node"].as_str()).collect();
+    for group in list(ring, "groups") {
+        let (learners, voters): (Vec<&Value>, Vec<&Value>) =
+            list(group, "members").iter().partition(|member| member["role"] == "learner");
+        let counted = voters.iter().chain(&learners).take(voters.len().max(target));
+        let voters: BTreeSet<&str> = counted.copied().filter_map(|member| member["node"].as_str()).collect();
         let size = voters.len();
         if size > 0 && seen.insert(voters) {
             *counts.entry(size).or_default() += 1;
@@ -91,11 +113,11 @@ fn voter_sets(groups: &[Value]) -> BTreeMap<usize, usize> {
     counts
 }
 
-fn remedy(mut model: Model, sets: usize, wait_seconds: f64) -> String {
+fn remedy(mut model: Model, sets: usize, demotes_to: Option<usize>) -> String {
     let mut steps = Vec::new();
-    if wait_seconds > SHORT_WAIT_SECONDS {
+    if model.wait_seconds > SHORT_WAIT_SECONDS || model.demotes_to != demotes_to {
         steps.push("set `policy.short_lived_nodes` without overriding its timeouts".to_owned());
-        model.repair_seconds -= wait_seconds - SHORT_WAIT_SECONDS;
+        model = Model { wait_seconds: model.wait_seconds.min(SHORT_WAIT_SECONDS), demotes_to, ..model };
     }
     steps.push(match model.safe_size(sets) {
         Some(size) => {
@@ -120,16 +142,22 @@ mod tests {
 
     /// Returns the warning for two groups on the same nodes. One node is new, and one runs an earlier release.
     fn warning(size: usize, departures: u32, node_hours: f64, wait: f64, copy: f64) -> String {
+        warning_with(&json!({}), size, departures, node_hours, [wait, copy])
+    }
+
+    fn warning_with(node: &Value, size: usize, departures: u32, node_hours: f64, [wait, copy]: [f64; 2]) -> String {
         let node = |departures: u32, hours: f64| {
-            json!({ "lifetimes": {
+            let mut node = node.clone();
+            node["lifetimes"] = json!({
                 "departures": departures, "node_seconds": hours * 3600.0, "wait_seconds": wait, "copy_seconds": copy,
-            } })
+            });
+            node
         };
         let mut members: Vec<Value> = (0..size).map(|node| json!({ "node": node.to_string() })).collect();
         members.push(json!({ "node": "new", "role": "learner" }));
         let nodes = [node(0, 0.0), node(departures, node_hours), node(departures, node_hours), json!({})];
         let (group, mut notes) = (json!({ "members": members }), Findings::default());
-        check(&[group.clone(), group], &nodes, &mut notes);
+        check(&json!({ "groups": [group, group] }), &nodes, &mut notes);
         notes.0.remove(KIND).unwrap_or_default().what.join("\n")
     }
 
@@ -159,19 +187,64 @@ mod tests {
     }
 
     #[test]
-    fn model_agrees_with_simulated_departures() {
-        let (seconds, mut rng) = (2_000_000, Rng::new(1));
-        let (mut repaired_at, mut losses) = ([0; 5], 0);
-        for now in 0..seconds {
-            for at in repaired_at.iter_mut().filter(|at| **at <= now && rng.next() < u64::MAX / 300) {
-                *at = now + 10;
+    fn demotions_count_only_where_groups_can_make_them() {
+        let text = |is_on: bool, level: u16, min_size: usize| {
+            let settings = json!({ "policy.short_lived_nodes": is_on });
+            let node = json!({ "settings": settings, "feature_level": level, "min_size": min_size });
+            warning_with(&node, 5, 100, 300.0, [1.0, 60.0])
+        };
+        assert_eq!(text(true, 9, 3), "");
+        assert!(text(true, 8, 3).ends_with("at least 7") && text(true, 9, 5).ends_with("at least 7"));
+        let unset = text(false, 9, 3);
+        assert!(unset.contains("short_lived_nodes") && unset.ends_with("at least 5"), "{unset}");
+    }
+
+    #[test]
+    fn a_shrunken_group_counts_with_its_target_size() {
+        let member = |id: u8| json!({ "node": id.to_string(), "role": if id < 3 { "learner" } else { "follower" } });
+        for (target, live_nodes, size) in [(1, 9, 3), (5, 9, 5), (7, 9, 6), (5, 3, 3)] {
+            let ring =
+                json!({ "target_size": target, "groups": [{ "members": Value::from_iter((0..6).map(member)) }] });
+            assert_eq!(voter_sets(&ring, live_nodes), BTreeMap::from([(size, 1)]));
+        }
+    }
+
+    /// Returns the mean seconds to a loss for five members that live for 600 s on average. The group acts on a death
+    /// after 5 s, and makes one copy at a time, in 20 s.
+    fn simulate(fewest_voters: usize) -> f64 {
+        let (mut rng, mut now, mut losses) = (Rng::new(1), 0.0_f64, 0.0_f64);
+        // The time of each unrepaired death, and the end of its repair.
+        let mut dead: Vec<(f64, f64)> = Vec::new();
+        for _ in 0..200_000 {
+            now -= (rng.next() as f64 / u64::MAX as f64).ln() * 600.0 / 5.0;
+            dead.retain(|(_, end)| *end > now);
+            if rng.next() % 5 < dead.len() as u64 {
+                continue;
             }
-            if repaired_at.iter().filter(|at| **at > now).count() >= 3 {
-                (repaired_at, losses) = ([0; 5], losses + 1);
+            let start = dead.last().map_or(0.0_f64, |(_, end)| *end).max(now + 5.0);
+            dead.push((now, start + 20.0));
+            let known = dead.iter().filter(|(at, _)| at + 5.0 <= now).count();
+            let voters = if known < 2 { 5 } else { fewest_voters };
+            if 5 - dead.len() <= voters / 2 {
+                dead.clear();
+                losses += 1.0;
             }
         }
-        let model = Model { nodes: 5, departures_per_node_second: 1.0 / 300.0, repair_seconds: 10.0 };
-        let ratio = f64::from(seconds) / f64::from(losses) / model.seconds_to_loss(5, 1);
-        assert!((0.9..1.6).contains(&ratio), "{ratio}");
+        now / losses
+    }
+
+    #[test]
+    fn model_agrees_with_simulated_departures() {
+        for demotes_to in [None, Some(3)] {
+            let model = Model {
+                nodes: 5,
+                departures_per_node_second: 1.0 / 600.0,
+                wait_seconds: 5.0,
+                copy_seconds: 20.0,
+                demotes_to,
+            };
+            let ratio = simulate(demotes_to.unwrap_or(5)) / model.seconds_to_loss(5, 1);
+            assert!((0.9..1.4).contains(&ratio), "{demotes_to:?}: {ratio}");
+        }
     }
 }

@@ -15,6 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Report {
     pub(super) health: Vec<NodeHealth>,
     pub(super) groups: Vec<Group>,
+    pub(super) target_size: Option<usize>,
     pub(super) problems: Vec<Finding>,
     pub(super) nodes: Vec<Node>,
 }
@@ -95,6 +96,7 @@ struct Health {
 #[derive(Deserialize)]
 struct Ring {
     groups: Vec<Group>,
+    target_size: Option<usize>,
     problems: Vec<Finding>,
 }
 
@@ -121,9 +123,9 @@ impl Poller {
             }
             let Health { at_ms, nodes: health } = get(remote, "/v1/health", "nodes").await?;
             if self.health_at_ms.replace(at_ms).is_some_and(|before| before != at_ms) {
-                let Ring { groups, problems } = get(remote, "/v1/ring", "groups").await?;
+                let Ring { groups, target_size, problems } = get(remote, "/v1/ring", "groups").await?;
                 let Nodes { nodes } = get(remote, "/v1/nodes", "nodes").await?;
-                return Ok(Report { health, groups, problems, nodes });
+                return Ok(Report { health, groups, target_size, problems, nodes });
             }
         }
     }

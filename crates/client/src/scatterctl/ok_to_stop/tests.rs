@@ -107,6 +107,22 @@ fn a_learner_does_not_count_yet_but_may_replace_any_voter() {
 }
 
 #[test]
+fn demotions_allow_no_further_stop() {
+    let mut report = cluster(5);
+    for node in [3, 4] {
+        report["groups"][0]["members"][node]["role"] = json!("learner");
+        report["nodes"][node]["state"] = json!("dead");
+    }
+    report["target_size"] = json!(5);
+    assert_eq!(exits(&report, ["--any", "0", "3 4"]), [4, 4, 0]);
+    assert!(ask(&report, "0").expect("a verdict").describe().contains("only 2 of its 5 copies"));
+    let returned = with(report.clone(), "/nodes", cluster(5)["nodes"].clone());
+    assert_eq!(exits(&returned, ["0", "3"]), [4, 0], "the learners do not vote yet");
+    assert_eq!(exits(&with(report.clone(), "/health/0/disk_full", json!(true)), ["0", "1"]), [0, 4]);
+    assert_eq!(exits(&with(report, "/target_size", json!(3)), ["--any"]), [0], "the learners are left over");
+}
+
+#[test]
 fn an_election_blocks_only_the_members() {
     assert_eq!(exits(&with(cluster(3), "/groups/0/leader", Value::Null), ["1", "3"]), [4, 0]);
 }

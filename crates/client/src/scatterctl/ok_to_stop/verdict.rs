@@ -137,12 +137,15 @@ fn objection(group: &Group, index: &Voters<'_>, stops: impl Fn(&str) -> bool) ->
     if stopping.is_empty() {
         return None;
     }
-    let majority = voters / 2 + 1;
+    let (majority, size) = (voters / 2 + 1, index.size_without_demotions(group));
     // A leader needs links to a majority, but its followers need none to each other.
     let reach = |leader: &str| healthy.iter().filter(|node| index.are_linked(leader, node)).count();
     let linked = healthy.iter().copied().map(reach).max().unwrap_or(0);
     let (kind, cause, nodes) = if healthy.len() < majority {
         ("no_majority", format!("only {} of its {voters} voters would stay healthy{faults}", healthy.len()), faulty)
+    } else if healthy.len() <= size / 2 && stopping.iter().any(|node| index.fault(node, group).is_none()) {
+        // A demotion prepares for the next failure. Maintenance must not use up that margin.
+        ("few_copies", format!("only {} of its {size} copies would stay healthy{faults}", healthy.len()), faulty)
     } else if linked < majority {
         ("broken_link", format!("links between {} are broken", named(&healthy)), healthy)
     } else if linked < majority + learners.len() {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An index of one report. Replicas are keyed by node and group.
 #[derive(Default)]
 pub(super) struct Voters<'a> {
+    target_size: usize,
     states: BTreeMap<&'a str, &'a str>,
     health: BTreeMap<&'a str, &'a NodeHealth>,
     stalled: BTreeSet<&'a str>,
@@ -22,7 +23,7 @@ pub(super) struct Voters<'a> {
 impl<'a> Voters<'a> {
     /// Indexes `report`. `earlier` begins with the oldest report.
     pub(super) fn new(earlier: &'a [Report], report: &'a Report) -> Self {
-        let mut index = Self::default();
+        let mut index = Self { target_size: report.target_size.unwrap_or(0), ..Self::default() };
         for node in &report.nodes {
             index.states.insert(&node.id, &node.state);
             index.replicas.extend(node.replicas.iter().map(|it| ((node.id.as_str(), it.group.as_str()), it)));
@@ -55,6 +56,13 @@ impl<'a> Voters<'a> {
         let voters = || group.members.iter().filter(|it| it.role != "learner").map(|it| self.state(&it.node));
         let reachable = voters().filter(|state| !matches!(*state, "dead" | "unreachable"));
         self.state(node) == "dead" && reachable.count() > voters().count() / 2
+    }
+
+    /// Returns the number of voters that the group would have without demotions. The reports do not say which learners
+    /// have voted, so all count, up to the target size.
+    pub(super) fn size_without_demotions(&self, group: &Group) -> usize {
+        let voters = group.members.iter().filter(|it| it.role != "learner").count();
+        self.target_size.clamp(voters, group.members.len())
     }
 
     fn state(&self, node: &str) -> &str {

@@ -1,9 +1,11 @@
 //! Snapshot transfer: serves chunks to lagging members, fetches chunks, and installs the resulting state machine.
 
 use super::space::{NO_SNAPSHOT, Reservation, declined_bytes};
+use super::window::{Window, is_window_reply};
 use crate::durable::Write;
 use crate::effects::ApplierTask;
 use crate::entry::{DiskSpace, EntryKind};
+use crate::group::snapshot::WindowRequest;
 use crate::group::{Chunk, GroupState};
 use crate::input::ApplyReport;
 use crate::message::{Message, SnapshotPiece};
@@ -29,14 +31,16 @@ pub(crate) struct Fetch {
     from: ReplicaName,
     /// The sender's id for the snapshot; zero until the first chunk arrives.
     snapshot: u64,
-    /// The start of the requested chunk; `None` for the first chunk.
+    /// The start of the next chunk to store; `None` for the first chunk.
     cursor: Option<Bytes>,
-    /// True once the last chunk has arrived.
-    is_complete: bool,
+    /// True if the sender understands a [`WindowRequest`].
+    is_pipelined: bool,
     /// True while the applier stores a chunk.
     storing: bool,
-    /// The next chunk, if it arrived while the previous one was being stored.
-    ready: Option<Bytes>,
+    /// The requested chunks that the applier has yet to get.
+    pub(super) window: Window,
+    /// The number of chunks that may still arrive from a sender that is down.
+    stragglers: usize,
     /// The time at which the request is retried.
     pub(crate) deadline: Instant,
     attempts: u32,
@@ -49,7 +53,8 @@ pub(crate) struct Fetch {
 impl Fetch {
     /// Treats the open request as timed out if `node` is the sender, so that another member can take over.
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
-        if (self.from.node == node).or_bug(Bug::DownSenderAwaited, || false) && !self.storing {
+        if (self.from.node == node).or_bug(Bug::DownSenderAwaited, || false) {
+            self.stragglers = self.window.unanswered();
             self.attempts = self.attempts.max(1);
         }
     }
@@ -67,7 +72,8 @@ impl Replica {
         // transfer switches to a new sender only after the current sender has timed out.
         let may_take_over = self.state.report.is_none() && self.followed_leader() == Some(from);
         let is_orphaned = |fetch: &Fetch| may_take_over && fetch.snapshot == 0 && fetch.ballot < self.state.promised;
-        let answers = |fetch: &Fetch| (fetch.from == from || fetch.attempts == 0) && !is_orphaned(fetch);
+        let answers =
+            |fetch: &Fetch| (fetch.from == from || fetch.attempts == 0 || fetch.storing) && !is_orphaned(fetch);
         if through <= self.state.decided || self.state.fetch.as_ref().is_some_and(answers) || barred {
             return;
         }
@@ -158,6 +164,9 @@ impl Replica {
             // Pin the log again, so that the entries after the snapshot are not truncated. Answering another request
             // from this receiver may have removed the pin.
             self.state.pins.insert(to, (piece.slot, cx.now.instant.after(cx.config.snapshot_timeout)));
+        } else if is_window_reply(&piece).or_bug(Bug::EmptyReadEndsCopy, || false) {
+            // The request was beyond the last chunk, or needs no reply. The receiver still needs the log.
+            return;
         } else {
             // No snapshot is available now, so the log need not be retained.
             self.state.pins.remove(&to);
@@ -277,9 +286,10 @@ impl ReplicaState {
             from,
             snapshot: 0,
             cursor: None,
-            is_complete: false,
+            is_pipelined: false,
             storing: false,
-            ready: None,
+            window: Window::new(cx.now.instant, cx.config.election_min),
+            stragglers: 0,
             deadline: cx.now.instant,
             attempts: 0,
             ballot: self.promised,
@@ -315,6 +325,7 @@ impl ReplicaState {
             return;
         }
         fetch.attempts += 1;
+        fetch.window.is_repeated = true;
         // Before the first chunk, only a rebuild loses anything by starting again: its state machine moves on.
         let is_patient = leader == Some(fetch.from) && (fetch.snapshot != 0 || self.rebuild.is_some());
         if fetch.attempts > if is_patient { MAX_LEADER_RETRIES } else { MAX_RETRIES } {
@@ -428,17 +439,18 @@ impl ReplicaState {
             return;
         }
         let another = fetch.snapshot != 0 && piece.snapshot != 0 && piece.snapshot != fetch.snapshot;
-        if fetch.from != from || another || fetch.is_complete || piece.cursor != fetch.cursor {
+        if fetch.from != from || another {
             return;
         }
+        let Some(index) = fetch.window.index_of(&piece, fetch.cursor.as_ref()) else { return };
         if piece.snapshot == 0 || piece.slot <= held {
             // The snapshot is no longer available, or this replica has meanwhile caught up to the snapshot's slot.
             self.fetch = None;
             return;
         }
-        let begins = self.report.is_none() && fetch.cursor.is_none();
-        let level = if begins { Chunk::feature_level(&piece.chunk) } else { None };
-        if level.is_some_and(|level| level > cx.config.feature_level).or_bug(Bug::UnsupportedLevelInstalled, || false) {
+        let level = if fetch.cursor.is_none() { Chunk::feature_level(&piece.chunk) } else { None };
+        let is_too_new = self.report.is_none() && level.is_some_and(|level| level > cx.config.feature_level);
+        if is_too_new.or_bug(Bug::UnsupportedLevelInstalled, || false) {
             // This release does not support the snapshot's feature level. The replica will reject the next `Accept`,
             // which makes the leader remove the replica. That is safe because the group does not rely on this replica
             // yet.
@@ -446,30 +458,37 @@ impl ReplicaState {
             self.fetch = None;
             return;
         }
+        // The sender supports the level of its own snapshot. An older release would unpin the snapshot.
+        fetch.is_pipelined |= (level >= Some(FeatureLevel::GROWTH)).or_bug(Bug::WindowBelowLevel, || true);
+        fetch.snapshot = piece.snapshot;
+        fetch.attempts = u32::from(fetch.stragglers > 0);
+        fetch.stragglers = fetch.stragglers.saturating_sub(1);
+        fetch.window.insert(index, piece, cx.now.instant);
+        self.store_ready(cx);
+    }
+
+    /// Passes the next chunk to the applier once the previous chunk is stored, and requests further ones.
+    fn store_ready(&mut self, cx: &mut Context<'_>) {
+        let (replica, now) = (self.name, cx.now.instant);
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| !fetch.storing) else { return };
+        let Some(piece) = fetch.window.pop() else { return };
+        let (snapshot, from) = (fetch.snapshot, fetch.from);
         if !self.admits_chunk(from, &piece, cx) {
             return;
         }
         let Some(fetch) = &mut self.fetch else { return };
-        fetch.snapshot = piece.snapshot;
-        fetch.is_complete = piece.after.is_none();
-        fetch.cursor = piece.after;
-        fetch.ready = Some(piece.chunk);
-        fetch.attempts = 0;
-        self.store_ready(cx);
-    }
-
-    /// Passes the received chunk to the applier once the previous chunk is stored, and requests the next one.
-    fn store_ready(&mut self, cx: &mut Context<'_>) {
-        let replica = self.name;
-        let Some(fetch) = self.fetch.as_mut().filter(|fetch| !fetch.storing) else { return };
-        let Some(chunk) = fetch.ready.take() else { return };
-        let (snapshot, from) = (fetch.snapshot, fetch.from);
-        fetch.storing = true;
-        cx.effects.tasks.push(ApplierTask::StoreSnapshot { replica, snapshot, from, chunk });
-        if fetch.is_complete {
-            fetch.deadline = cx.now.instant.after(cx.config.snapshot_timeout);
+        let cursors = if let Some(after) = &piece.after {
+            fetch.deadline = now.after(cx.config.snapshot_timeout / 4);
+            fetch.window.fill(after, fetch.is_pipelined && cx.grants_window(replica.group, from.node), now)
         } else {
-            self.pull(cx);
+            fetch.deadline = now.after(cx.config.snapshot_timeout);
+            fetch.window.close();
+            Vec::from_iter(is_window_reply(&piece).then(|| WindowRequest::Release.to_cursor()))
+        };
+        (fetch.storing, fetch.cursor) = (true, piece.after);
+        cx.effects.tasks.push(ApplierTask::StoreSnapshot { replica, snapshot, from, chunk: piece.chunk });
+        for cursor in cursors {
+            self.send(from, Message::SnapshotPull { snapshot, cursor: Some(cursor) }, cx);
         }
     }
 

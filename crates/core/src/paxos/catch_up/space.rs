@@ -19,7 +19,7 @@ use crate::message::{Message, Refusal, SnapshotPiece};
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
-use crate::types::{GroupId, Incarnation, ReplicaName};
+use crate::types::{GroupId, Incarnation, NodeId, ReplicaName};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -104,7 +104,7 @@ impl Record {
     }
 }
 
-/// The disk space for all incoming snapshots of a node.
+/// The disk space and memory for all incoming snapshots of a node.
 #[derive(Default, Debug)]
 pub(crate) struct CopySpace {
     /// See [`crate::Node::note_spare_bytes`].
@@ -112,6 +112,8 @@ pub(crate) struct CopySpace {
     /// The groups whose transfer may have a reservation.
     running: BTreeSet<GroupId>,
     records: BTreeMap<GroupId, Record>,
+    /// For each sender, the group that may have several chunks in flight.
+    pub(super) wide_windows: BTreeMap<NodeId, GroupId>,
     /// The earliest time of the node's next trial.
     trial_at: Instant,
 }

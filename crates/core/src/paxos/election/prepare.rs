@@ -95,7 +95,7 @@ impl Replica {
         candidate.deadline = cx.now.instant.after(candidate.timeout);
         let ticket = candidate.ticket;
         for other in self.state.others() {
-            if self.state.member_votes(other.node) {
+            if self.state.is_in_quorum(other.node) {
                 self.state.send(other, Message::Prepare { ballot, configuration: version, decided, ticket }, cx);
             }
         }

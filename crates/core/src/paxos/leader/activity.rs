@@ -57,8 +57,11 @@ impl Leader {
             Some(Busy::Aligning)
         } else if self.is_busy_with(state, &[MembershipChange, StructuralEntry, Barrier, Recovery]) {
             Some(Busy::ChangingMembers)
+        } else if self.is_busy_with(state, &[LeaderTransfer]) {
+            Some(Busy::TransferringLeadership)
         } else {
-            self.is_busy_with(state, &[LeaderTransfer]).then_some(Busy::TransferringLeadership)
+            // The policies see the applied members, so the group would reject their change as outdated.
+            (state.applied < state.configuration_slot).then_some(Busy::ChangingMembers)
         }
     }
 }

@@ -70,11 +70,20 @@ pub(crate) struct Peer {
     /// The round-trip time of the member's newest reply.
     pub(crate) round_trip: Duration,
     pub(in crate::paxos) progress: Progress,
+    /// Repairs do not prefer this learner until this time, because its promotion timed out or it rejected its copy.
+    pub(in crate::paxos) avoided_until: Instant,
+    failed_promotions: u32,
     /// The time until which the member is assumed to [rebuild](crate::paxos::rebuild) its replica.
     pub(crate) rebuilds_until: Instant,
 }
 
 impl Peer {
+    /// Records a failed promotion. The pause doubles, or two faulty learners would take turns and block a repair.
+    pub(in crate::paxos) fn avoid(&mut self, now: Instant, timeout: Duration) {
+        self.failed_promotions = self.failed_promotions.saturating_add(1);
+        self.avoided_until = now.after(timeout.saturating_mul(2_u32.saturating_pow(self.failed_promotions)));
+    }
+
     pub(crate) fn new(name: ReplicaName, next: Slot, now: Instant) -> Self {
         Self {
             name,
@@ -107,6 +116,8 @@ impl Peer {
             refused: (Slot(0), now),
             round_trip: Duration::ZERO,
             progress: Progress::new(now),
+            avoided_until: Instant(0),
+            failed_promotions: 0,
             rebuilds_until: Instant(0),
         }
     }

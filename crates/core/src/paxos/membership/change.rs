@@ -13,6 +13,7 @@ use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, NodeId, RequestId, Slot};
 use bytes::Bytes;
+use std::time::Duration;
 
 fn given_up(why: String) -> Reply {
     Reply::Refused(Refused::GivenUp(why))
@@ -24,18 +25,15 @@ fn other_version(own: ConfigurationVersion, wanted: ConfigurationVersion) -> Opt
 }
 
 /// Returns an error message if the requested change is invalid.
-fn invalid_change(
+pub(super) fn invalid_change(
     configuration: &Configuration,
     add: &[(NodeId, String)],
     remove: &[NodeId],
-    busy: bool,
 ) -> Option<String> {
     let voter = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
     let mut nodes: Vec<NodeId> = add.iter().map(|(node, _)| *node).chain(remove.iter().copied()).collect();
     nodes.sort_unstable();
-    if busy {
-        Some("the group is busy with another change of members".to_owned())
-    } else if nodes.is_empty() {
+    if nodes.is_empty() {
         Some("the request names no node".to_owned())
     } else if nodes.windows(2).any(|pair| pair[0] == pair[1]) {
         Some("the request names a node twice".to_owned())
@@ -76,21 +74,8 @@ impl Leading<'_> {
         is_repair: bool,
         cx: &mut Context<'_>,
     ) {
-        if let Some(why) = self.state.configuration.as_ref().and_then(|own| other_version(own.version, version?)) {
-            return cx.reply(request, Reply::Refused(Refused::Invalid(why)));
-        }
-        self.cancel_preparation("a membership change takes precedence", cx);
-        let Some(configuration) = &self.state.configuration else {
-            return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
-        };
-        // A leadership transfer only delays the change. If the transfer succeeds, the client gets `NotLeader`.
-        let busy = self.is_busy_with(&[
-            Activity::StructuralEntry,
-            Activity::MembershipChange,
-            Activity::AdminOperation,
-            Activity::Recovery,
-        ]) || self.has_pending_operation();
-        match invalid_change(configuration, &add, &remove, busy) {
+        let Some(configuration) = self.admit_change(request, version, cx) else { return };
+        match invalid_change(&configuration, &add, &remove) {
             Some(why) => cx.reply(request, Reply::Refused(Refused::Invalid(why))),
             None => {
                 let lost = if is_repair { remove.clone() } else { Vec::new() };
@@ -98,6 +83,33 @@ impl Leading<'_> {
                 self.leader.change = Some(MembershipChange { lost, ..change });
             }
         }
+    }
+
+    /// Returns the current configuration if a change may start. Otherwise rejects the request.
+    pub(super) fn admit_change(
+        &mut self,
+        request: RequestId,
+        version: Option<ConfigurationVersion>,
+        cx: &mut Context<'_>,
+    ) -> Option<Configuration> {
+        let Some(configuration) = self.state.configuration.clone() else {
+            cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
+            return None;
+        };
+        let refusal = version.and_then(|wanted| other_version(configuration.version, wanted)).or_else(|| {
+            self.cancel_preparation("a membership change takes precedence", cx);
+            // A leadership transfer only delays the change. If the transfer succeeds, the client gets `NotLeader`.
+            let busy = self.is_busy_with(&[
+                Activity::StructuralEntry,
+                Activity::MembershipChange,
+                Activity::AdminOperation,
+                Activity::Recovery,
+            ]) || self.has_pending_operation();
+            busy.then(|| "the group is busy with another change of members".to_owned())
+        });
+        let Some(why) = refusal else { return Some(configuration) };
+        cx.reply(request, Reply::Refused(Refused::Invalid(why)));
+        None
     }
 
     /// Takes the next step in moving this group onto the nodes in `members`, with `leader` as its leader. A range
@@ -110,7 +122,7 @@ impl Leading<'_> {
         let remove: Vec<NodeId> =
             configuration.members.iter().map(|member| member.node).filter(|node| !wanted(*node)).collect();
         if !(add.is_empty() && remove.is_empty()) {
-            if invalid_change(&configuration, &add, &remove, false).is_none() {
+            if invalid_change(&configuration, &add, &remove).is_none() {
                 self.leader.change = Some(MembershipChange::new(None, add, remove, cx));
             }
         } else if leader != self.state.name.node && votes(leader) {
@@ -136,11 +148,17 @@ impl Leading<'_> {
 
     /// Abandons the membership change if it still waits for new members.
     pub(crate) fn abandon_additions(&mut self, why: &str, cx: &mut Context<'_>) {
-        let waits = |change: &mut MembershipChange| {
-            !change.add.is_empty() && matches!(change.stage, ChangeStage::Inviting | ChangeStage::Learning)
-        };
+        let waits = |change: &mut MembershipChange| !change.add.is_empty() && change.may_be_abandoned();
         if let Some(change) = self.leader.change.take_if(waits) {
             cx.reply_to(change.request, given_up(format!("{why}; the new members stay learners")));
+        }
+    }
+
+    /// Handles [`crate::Input::InterruptChange`].
+    pub(crate) fn interrupt_change(&mut self, cx: &mut Context<'_>) {
+        if let Some(change) = self.leader.change.take_if(|change| change.may_be_abandoned()) {
+            let why = "a more urgent change takes precedence; the new members stay learners";
+            cx.reply_to(change.request, given_up(why.to_owned()));
         }
     }
 
@@ -156,6 +174,7 @@ impl Leading<'_> {
         if let ChangeStage::Announcing(slot) = change.stage {
             return self.await_announcement(change, slot, configuration, cx);
         }
+        self.spare_witnesses(change, cx);
         change.keep_returned(configuration, &self.leader.peers, cx);
         if change.add.is_empty() && change.remove.len() < change.lost.len() {
             return Some(given_up("a member that was to be removed has returned".to_owned()));
@@ -166,6 +185,10 @@ impl Leading<'_> {
             change.extend_deadline(caught_up, &self.leader.peers, cx);
         }
         if let Some(why) = self.timeout_reason(change, configuration, cx) {
+            let is_late = cx.now.instant >= change.deadline;
+            for peer in self.leader.peers.values_mut().filter(|peer| is_late && change.adds(peer.name.node)) {
+                peer.avoid(cx.now.instant, cx.config.change_timeout);
+            }
             return Some(given_up(format!("{why}; the new members stay learners")));
         }
         if self.has_pending_operation() || self.removes_witness(change, cx) {
@@ -237,7 +260,7 @@ impl Leading<'_> {
             return Some(format!("node {node} does not reply"));
         }
         let lacks_good_copy =
-            || self.removes_last_good_copy(configuration, &with_voters(configuration, &change.add, &change.remove), cx);
+            || self.removes_last_good_copy(configuration, &change.final_configuration(configuration), cx);
         // No rebuild can finish until a quarantined leader has handed over, and the change prevents that.
         let is_stuck = change.stage == ChangeStage::Learning && self.state.rebuild.is_some() && lacks_good_copy();
         if cx.now.instant < change.deadline && !is_stuck {
@@ -257,18 +280,24 @@ impl Leading<'_> {
         Some(why.to_owned())
     }
 
-    /// Returns true if the change removes a witness. A witness is a live member that has applied the commit entry of a
-    /// range transfer whose source group does not know the outcome yet. If this group lost its majority now, a recovery
-    /// would need a witness to tell the source group that the transfer committed.
+    /// Returns true if the change removes or demotes a witness. A witness is a live member that has applied the commit
+    /// entry of a range transfer whose source group does not know the outcome yet. If this group lost its majority now,
+    /// a recovery would need a witness to tell the source group that the transfer committed.
     fn removes_witness(&self, change: &MembershipChange, cx: &Context<'_>) -> bool {
+        change.remove.iter().any(|node| self.is_witness(*node, cx.config.change_timeout, cx))
+            || change.demote.iter().any(|node| self.must_keep_vote(*node, cx))
+    }
+
+    /// Returns true if `node` is a witness that has replied within `silence`.
+    pub(super) fn is_witness(&self, node: NodeId, silence: Duration, cx: &Context<'_>) -> bool {
         let Some(at) = self.undelivered_commit().or_bug(Bug::WitnessRemovedEarly, || None) else { return false };
-        change.remove.iter().any(|node| match self.leader.peers.get(node) {
+        match self.leader.peers.get(&node) {
             Some(peer) => {
-                let is_alive = cx.now.instant.since(peer.replied_at) <= cx.config.change_timeout;
+                let is_alive = cx.now.instant.since(peer.replied_at) <= silence;
                 peer.applied >= at && is_alive.or_bug(Bug::DeadWitnessKept, || true)
             }
-            None => *node == self.state.name.node && self.state.applied >= at,
-        })
+            None => node == self.state.name.node && self.state.applied >= at,
+        }
     }
 
     /// Returns the commit slot of the last repartition whose source group has not yet acknowledged the commit.
@@ -294,9 +323,10 @@ impl Leading<'_> {
             cx.now.instant.since(peer.replied_at) >= cx.config.replace_after
                 || peer.down_at > Some(peer.replied_at) && change.remove.contains(&peer.name.node)
         };
-        is_late.or_bug(Bug::RemovalNeverTimesOut, || false)
+        !change.demote.is_empty()
+            || is_late.or_bug(Bug::RemovalNeverTimesOut, || false)
             || configuration.voters().filter_map(|voter| self.leader.peers.get(&voter.node)).any(is_dead)
-            || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
+            || self.is_reachable_with(&change.final_configuration(configuration))
     }
 
     /// Proposes a no-op entry at intervals. In an idle group, the acknowledgements of this entry show which members
@@ -314,8 +344,9 @@ impl Leading<'_> {
         change.stage = ChangeStage::Learning;
         // A learner left over from an earlier change may have fallen further behind, so its progress is reset.
         for (node, _) in &change.add {
-            if let Some(peer) = self.leader.peers.get_mut(node) {
-                peer.progress = Progress::new(cx.now.instant);
+            match self.leader.peers.get_mut(node) {
+                Some(peer) => (peer.progress, peer.avoided_until) = (Progress::new(cx.now.instant), cx.now.instant),
+                None => change.invited.push(*node),
             }
         }
         if let Some(next) = with_learners(configuration, &change.add) {
@@ -337,7 +368,7 @@ impl Leading<'_> {
         }
         if let Some(change) = &mut self.leader.change
             && change.adds(node).or_bug(Bug::DownLearnerAwaited, || false)
-            && matches!(change.stage, ChangeStage::Inviting | ChangeStage::Learning)
+            && change.may_be_abandoned()
         {
             change.down.insert(node, cx.now.instant);
         }
@@ -360,7 +391,8 @@ impl Leading<'_> {
     }
 
     /// Abandons the change because `node` has refused to host a replica of this group. The new learners are removed;
-    /// otherwise the node would create an unwanted replica as soon as it has capacity.
+    /// otherwise the node would create an unwanted replica as soon as it has capacity. Earlier learners keep their
+    /// data, because they may be demoted voters.
     fn roll_back_change(
         &mut self,
         change: &MembershipChange,
@@ -370,9 +402,14 @@ impl Leading<'_> {
     ) -> Reply {
         let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
         let is_old = self.leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
-        let is_learner =
-            |node: &NodeId| configuration.member(*node).is_some_and(|member| member.role == MemberRole::Learner);
-        let learners: Vec<NodeId> = change.add.iter().map(|(node, _)| *node).filter(is_learner).collect();
+        let is_empty = self.leader.peers.get(&node).is_some_and(|peer| peer.applied == Slot(0));
+        if let Some(peer) = self.leader.peers.get_mut(&node) {
+            peer.avoid(cx.now.instant, cx.config.change_timeout);
+        }
+        let is_unwanted = |added: &NodeId| {
+            (change.invited.contains(added) || *added == node && is_empty).or_bug(Bug::RollbackDiscardsCopy, || true)
+        };
+        let learners: Vec<NodeId> = change.add.iter().map(|(node, _)| *node).filter(is_unwanted).collect();
         if !learners.is_empty() {
             self.propose_configuration(&with_voters(configuration, &[], &learners), cx);
         }
@@ -383,6 +420,7 @@ impl Leading<'_> {
         } else {
             "accepts no more replicas at the moment".to_owned()
         };
-        given_up(format!("node {node} {why}; the new learners are being removed"))
+        let fate = if learners.is_empty() { "the learners stay" } else { "the new learners are being removed" };
+        given_up(format!("node {node} {why}; {fate}"))
     }
 }

@@ -3,7 +3,7 @@
 //! A proposed configuration cannot be withdrawn, and it blocks all writes until it is decided. The leader therefore
 //! checks first that the members reply, have caught up, and can still write to disk.
 
-use super::{ChangeStage, MembershipChange, with_voters};
+use super::{ChangeStage, MembershipChange, loses_voter};
 use crate::entry::DiskSpace;
 use crate::group::Configuration;
 use crate::paxos::disk_space::backlog_fits_reserve;
@@ -25,7 +25,7 @@ impl Leading<'_> {
         configuration: &Configuration,
         cx: &mut Context<'_>,
     ) {
-        let next = with_voters(configuration, &change.add, &change.remove);
+        let next = change.final_configuration(configuration);
         if self.removes_last_good_copy(configuration, &next, cx) {
             return change.resume_writes();
         }
@@ -85,7 +85,7 @@ impl Readiness<'_> {
             && self.enough(true, |peer| self.has_data(peer.applied) || self.is_full_and_behind(peer))
     }
 
-    /// Returns true unless the change removes a voter and keeps a quarantined one. In that case, another remaining
+    /// Returns true unless the group loses a voter and keeps a quarantined one. In that case, another remaining
     /// voter must have just shown that its copy is good.
     fn keep_good_copy(&self, current: &Configuration) -> bool {
         let is_good = |node: NodeId| match self.peers.get(&node) {
@@ -98,8 +98,7 @@ impl Readiness<'_> {
         let is_quarantined = |node: NodeId| {
             self.peers.get(&node).map_or(self.state.rebuild.is_some(), |peer| self.cx.now.instant < peer.rebuilds_until)
         };
-        let is_at_risk = self.next.voters().any(|voter| is_quarantined(voter.node))
-            && current.voters().any(|voter| self.next.member(voter.node).is_none());
+        let is_at_risk = self.next.voters().any(|voter| is_quarantined(voter.node)) && loses_voter(current, self.next);
         (!is_at_risk || self.next.voters().any(|voter| is_good(voter.node)))
             .or_bug(Bug::SilentCopyCounts, || true)
             .or_bug(Bug::LastGoodCopyRemoved, || true)

@@ -13,7 +13,7 @@ use crate::policy::plan::Movable;
 use crate::policy::traffic::GroupWork;
 use crate::policy::{
     Blocked, Boundary, Busy, Command, GroupLoad, Health, Host, LedGroup, NodeHint, Nodes, Outcome, POLL_INTERVAL,
-    Reason, ReplicaCounters, RoundTrips, Runner, SAMPLES, Sampler, Settings, Traffic, Usage,
+    Reason, ReplicaCounters, Replication, RoundTrips, Runner, SAMPLES, Sampler, Settings, Traffic, Usage,
 };
 use crate::ring::{Key, KeyRange, Position};
 use crate::rng::Rng;
@@ -108,6 +108,7 @@ impl Host for View<'_> {
             keys: 1000,
             bytes: 1 << 20,
             busy: group.running.as_ref().map(|_| Busy::ChangingMembers),
+            replication: Replication::default(),
             session_permille: 0,
             neighbour_loads: [Some(self.loads[before]), Some(self.loads[after])],
         })
@@ -324,6 +325,7 @@ impl Cluster {
                 let (id, members, learners) = (GroupId(self.rng.next()), group.members.clone(), Vec::new());
                 self.groups.insert(index + 1, Group { id, range, members, learners, leader, running: None });
             }
+            Command::Demote { .. } => panic!("demotions are off"),
             Command::Merge if may_merge => self.groups[index].range.end = self.groups.remove(next).range.end,
             Command::Merge | Command::Cut { .. } => outcome = Outcome::Failed,
         }

@@ -37,3 +37,13 @@ fn a_short_replacement_delay_shortens_the_backoff_of_repairs_only() {
         assert_eq!(memory.may_repair(at(250)), is_shortened);
     }
 }
+
+#[test]
+fn a_rejected_repair_retries_soon_and_then_backs_off() {
+    let (settings, mut memory) = (Settings::default(), Damping::default());
+    let at = |millis| Instant(0).after(Duration::from_millis(millis));
+    for wait in [500, 1000, 2000] {
+        memory.ended(Outcome::Rejected, &settings, at(0), &mut Rng::new(1));
+        assert!(!memory.may_repair(at(wait - 1)) && memory.may_repair(at(wait)), "{wait}");
+    }
+}

@@ -3,7 +3,7 @@
 use crate::group::{Configuration, Descriptor, Member, Role};
 use crate::policy::{
     Absences, Action, Budget, Busy, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Proposal,
-    RoundTrips, Settings, Situation, Switches, decide,
+    Replication, RoundTrips, Settings, Situation, Switches, decide,
 };
 use crate::ring::{KeyRange, Position};
 use crate::rng::Rng;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::time::Duration;
 
 /// A time long after all damping periods have passed.
-const LATER: Instant = Instant(100_000 * 1_000_000_000);
+pub(super) const LATER: Instant = Instant(100_000 * 1_000_000_000);
 
 pub(super) fn member(node: u64) -> Member {
     let address = format!("node-{node}:1");
@@ -39,6 +39,7 @@ pub(super) fn hint(node: u64) -> NodeHint {
         incoming: 0,
         leaders: 3,
         draining: false,
+        stopping: false,
         free_disk_bytes: 1 << 40,
         settings: Some(Settings::default().shared()),
         reported_at: Instant(0),
@@ -65,6 +66,7 @@ pub(super) struct Fixture {
     pub(super) work_permille: u64,
     pub(super) session_permille: u64,
     pub(super) busy: Option<Busy>,
+    pub(super) replication: Replication,
     pub(super) successor: (u64, Vec<Member>, GroupLoad),
     pub(super) round_trips: RoundTrips,
     pub(super) memory: Damping,
@@ -87,6 +89,7 @@ impl Fixture {
             work_permille: 0,
             session_permille: 0,
             busy: None,
+            replication: Replication::default(),
             successor: (2, members, load),
             round_trips: RoundTrips::default(),
             memory: Damping::default(),
@@ -94,6 +97,43 @@ impl Fixture {
             absences: Absences::default(),
             unreported: None,
         }
+    }
+
+    /// Creates a group that demotes, with one node per letter. Capitals are voters: `V` is alive, `X` dead and `S`
+    /// stopping. Of the learners, `r` has the data, `c` is being copied and `x` is dead. A dot is a spare node.
+    pub(super) fn short_lived(target_size: usize, nodes: &str) -> Self {
+        let mut fixture = Self::new(nodes.len() as u64).only(|it| (it.resilience, it.zones) = (true, true));
+        (fixture.settings.target_size, fixture.settings.demotes) = (target_size, true);
+        fixture.settings.replace_dead_after = Duration::from_millis(100);
+        fixture.replication.may_demote = true;
+        fixture.members.clear();
+        for (node, letter) in (1..).zip(nodes.chars()) {
+            let role = if letter.is_uppercase() { Role::Voter } else { Role::Learner };
+            fixture.members.extend((letter != '.').then(|| Member { role, ..member(node) }));
+            fixture.replication.learners.extend("rc".contains(letter).then_some(NodeId(node)));
+            fixture.replication.with_data.extend((letter == 'r').then_some(NodeId(node)));
+            fixture.node(node).stopping = letter == 'S';
+            fixture.node(node).settings = Some(fixture.settings.shared());
+            if "Xx".contains(letter) {
+                fixture.kill(node);
+            }
+        }
+        fixture
+    }
+
+    /// Describes the membership change that starts without damping, such as `+6 -5` or `demote 4 5`.
+    pub(super) fn at_once(&mut self, seed: u64) -> String {
+        let words: Vec<String> = match self.decide_at(LATER, seed).into_iter().next().map(|it| it.action) {
+            Some(Action::Demote { nodes }) => {
+                std::iter::once("demote".to_owned()).chain(nodes.iter().map(|node| node.0.to_string())).collect()
+            }
+            Some(Action::ChangeMembers { add, remove }) => {
+                let added = add.iter().map(|(node, _)| format!("+{}", node.0));
+                added.chain(remove.iter().map(|node| format!("-{}", node.0))).collect()
+            }
+            _ => Vec::new(),
+        };
+        words.join(" ")
     }
 
     pub(super) fn only(mut self, switch: fn(&mut Switches)) -> Self {
@@ -126,6 +166,7 @@ impl Fixture {
             work_permille: self.work_permille,
             session_permille: self.session_permille,
             busy: self.busy,
+            replication: &self.replication,
             predecessor: neighbour,
             successor: neighbour,
             round_trips: &self.round_trips,

@@ -4,7 +4,7 @@
 use super::fixture::{descriptor, hint, member};
 use crate::policy::{
     Action, Budget, Busy, Cost, Damping, GroupFacts, GroupLoad, Health, HostId, Neighbour, NodeHint, Nodes, Outcome,
-    Proposal, RoundTrips, Settings, Side, Situation, decide,
+    Proposal, Replication, RoundTrips, Settings, Side, Situation, decide,
 };
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -213,6 +213,7 @@ impl Model {
         };
         let group = &self.ring[index];
         let facts = GroupFacts {
+            replication: &Replication::default(),
             session_permille: 0,
             descriptor: &descriptor(group.id, members(index)),
             load: group.load,
@@ -283,6 +284,7 @@ impl Model {
                 assert_eq!(successor.0, self.ring[self.beside(index, Side::Successor)].id);
             }
             Action::Repartition { take_permille, .. } => assert!((1..1000).contains(take_permille)),
+            Action::Demote { .. } => panic!("demotions are off"),
             Action::Nothing => {}
         }
     }
@@ -374,6 +376,7 @@ impl Model {
                 mine.bytes += bytes;
                 mine.operations_per_second += operations;
             }
+            Action::Demote { .. } => panic!("demotions are off"),
             Action::Nothing => {}
         }
         true
@@ -407,7 +410,11 @@ fn other_side(action: &Action) -> Option<Side> {
     match action {
         Action::Merge { .. } => Some(Side::Successor),
         Action::Repartition { toward, .. } => Some(*toward),
-        Action::ChangeMembers { .. } | Action::TransferLeader { .. } | Action::Split { .. } | Action::Nothing => None,
+        Action::ChangeMembers { .. }
+        | Action::Demote { .. }
+        | Action::TransferLeader { .. }
+        | Action::Split { .. }
+        | Action::Nothing => None,
     }
 }
 

@@ -39,8 +39,17 @@ impl Host for View<'_> {
     fn group(&self, id: GroupId) -> Option<LedGroup> {
         let descriptor = descriptor(id.0, self.groups[id.0 as usize].map(member).into());
         let links = Links { version: LinksVersion(1), predecessor: descriptor.link(), successor: descriptor.link() };
-        let (session_permille, busy, neighbour_loads) = Default::default();
-        Some(LedGroup { descriptor, links, keys: 16, bytes: self.bytes, session_permille, busy, neighbour_loads })
+        let (session_permille, busy, replication, neighbour_loads) = Default::default();
+        Some(LedGroup {
+            descriptor,
+            links,
+            keys: 16,
+            bytes: self.bytes,
+            session_permille,
+            busy,
+            replication,
+            neighbour_loads,
+        })
     }
 
     fn owner(&self, _: &Position) -> Option<GroupId> {

@@ -1,10 +1,12 @@
 //! Derives the shortest safe node lifetimes from repair times, with the loss model of `scatterctl doctor`.
 
-use super::loss_model::{Model, YEAR_SECONDS};
+use super::loss_model::{FEWEST_VOTERS, Model, YEAR_SECONDS};
 use std::collections::BTreeMap;
 
 /// The multiples of the largest measured amount of data for which the repair time is extrapolated.
 const MULTIPLES: [usize; 3] = [4, 16, 64];
+/// The part of a repair that passes before the group acts. It equals the measured repair time of an empty store.
+const WAIT_SECONDS: f64 = 0.9;
 const HEADER: &str = "| data | mean repair | repair time is | safe median lifetime, 5 voters | with 7 voters |\n\
                       | ---: | ---: | --- | ---: | ---: |\n";
 
@@ -29,10 +31,12 @@ fn row(mib: usize, repair_seconds: f64, origin: &str) -> String {
 
 /// Returns the shortest safe median lifetime in a cluster with one spare node, and a group on every set of nodes.
 fn safe_minutes(voters: usize, repair_seconds: f64) -> u32 {
-    let nodes = voters + 1;
+    let (nodes, wait_seconds) = (voters + 1, repair_seconds.min(WAIT_SECONDS));
+    let (copy_seconds, demotes_to) = (repair_seconds - wait_seconds, Some(FEWEST_VOTERS));
     let is_safe = |minutes: &u32| {
         let departures_per_node_second = std::f64::consts::LN_2 / (60.0 * f64::from(*minutes));
-        Model { nodes, departures_per_node_second, repair_seconds }.seconds_to_loss(voters, nodes) >= YEAR_SECONDS
+        let model = Model { nodes, departures_per_node_second, wait_seconds, copy_seconds, demotes_to };
+        model.seconds_to_loss(voters, nodes) >= YEAR_SECONDS
     };
     (1..u32::MAX).find(is_safe).expect("a lifetime of a few years is safe even without repairs")
 }
@@ -59,16 +63,17 @@ mod tests {
 
     #[test]
     fn a_safe_lifetime_has_one_loss_per_year() {
-        // Six nodes form 20 triples, and each triple fails 3 * rate^3 * repair^2 times per second.
-        let seconds = std::f64::consts::LN_2 * (20.0 * 3.0 * 100.0 * YEAR_SECONDS).cbrt();
-        assert_eq!(safe_minutes(5, 10.0), (seconds / 60.0).ceil() as u32);
+        // Six nodes form 20 triples, and each triple fails 3 * rate^3 * repair^2 times per second if no
+        // copy follows the wait.
+        let seconds = std::f64::consts::LN_2 * (20.0 * 3.0 * 0.25 * YEAR_SECONDS).cbrt();
+        assert_eq!(safe_minutes(5, 0.5), (seconds / 60.0).ceil() as u32);
     }
 
     #[test]
     fn only_the_largest_measured_amount_is_extrapolated() {
         let text = table(&BTreeMap::from([(0, vec![1.0]), (1024, vec![5.0, 15.0]), (2048, Vec::new())]));
-        assert!(text.contains("| 1 GiB | 10.0 s | measured (n = 2) | 67 min |"), "{text}");
-        assert!(text.contains("| 4 GiB | 40.0 s | extrapolated | 3 h |") && !text.contains("| 2 GiB"), "{text}");
+        assert!(text.contains("| 1 GiB | 10.0 s | measured (n = 2) | 38 min |"), "{text}");
+        assert!(text.contains("| 4 GiB | 40.0 s | extrapolated | 63 min |") && !text.contains("| 2 GiB"), "{text}");
         assert!(!table(&BTreeMap::from([(0, vec![1.0])])).contains("extrapolated"));
     }
 }

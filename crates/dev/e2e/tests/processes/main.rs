@@ -15,6 +15,7 @@ mod corruption;
 mod crashes;
 mod cuts;
 mod damaged_blocks;
+mod demotions;
 mod disk_copies;
 mod dns_rebinding;
 mod failure_domains;

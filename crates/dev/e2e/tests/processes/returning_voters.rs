@@ -17,8 +17,8 @@ fn decisions(cluster: &Cluster, node: usize, reason: &str) -> Vec<Value> {
 }
 
 #[test]
-fn two_stopped_voters_stay_while_no_node_can_replace_them() {
-    let mut cluster = Cluster::start_with(5, &SHORT_LIVED);
+fn a_held_feature_level_demotes_nobody() {
+    let mut cluster = Cluster::start_with(5, &[&SHORT_LIVED[..], &[("cluster.max_feature_level", "8")]].concat());
     put_with_retries(cluster.nodes[0].http, "a", b"1");
     let (leader, before) = (cluster.leader(), cluster.group().1);
     assert_eq!(before.len(), 5);
@@ -48,7 +48,9 @@ fn a_staggered_restart_of_all_nodes_keeps_five_voters() {
     }
     cluster.start_nodes();
     put_with_retries(cluster.nodes[leader].http, "a", b"2");
-    assert!(cluster.group().1.len() >= 5, "{:?}", cluster.group());
+    let members = cluster.nodes[cluster.leader()].status()["replicas"][0]["configuration"]["members"].clone();
+    assert!(members.as_array().map(Vec::len) >= Some(5), "{members}");
+    wait::until_true("the demoted members vote again", || cluster.group().1.len() >= 5);
 }
 
 #[test]
@@ -93,6 +95,9 @@ fn ring_check_fails_below_the_target_size_only_if_a_node_is_spare() {
     let check = || operator.scatterctl(&["ring", "--check"]);
     let passed = wait::until("the check passes", || Some(check()).filter(|run| run.status.success()));
     assert!(String::from_utf8_lossy(&passed.stderr).contains("3 of 5 voters"), "{passed:?}");
+    wait::until_true("doctor notes the size", || {
+        String::from_utf8_lossy(&operator.scatterctl(&["doctor"]).stdout).contains("fewer usable nodes")
+    });
     let spare = cluster.push_node(&settings);
     cluster.nodes[spare].start();
     wait::until_true("the check fails", || {

@@ -1,7 +1,8 @@
-//! `policy.short_lived_nodes`, and the warning of `doctor` about short lifetimes.
+//! `policy.short_lived_nodes`, the warning of `doctor` about short lifetimes, and the drain on a provider's notice.
 
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
+use scatter_e2e::process::Process;
 use scatter_e2e::{programs, wait};
 use std::process::Command;
 
@@ -48,4 +49,44 @@ fn group_outlives_departures_and_doctor_warns() {
     }
     wait::until_true("doctor warns", || doctor().contains("3 nodes left without a drain"));
     assert_eq!(get_with_retries(cluster.nodes[0].http, "a").as_deref(), Some(&b"1"[..]));
+}
+
+#[test]
+fn recipe_drains_a_node_on_a_notice() {
+    let settings =
+        [("policy.short_lived_nodes", "true"), ("gossip.suspect_for_ms", "300000"), ("policy.target_size", "3")];
+    let mut cluster = Cluster::start_with(3, &settings);
+    let operator = Operator { admin: cluster.start_admin() };
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
+    let (id, peer, dir) = (cluster.nodes[0].id(), cluster.nodes[0].peer.to_string(), cluster.dir().to_owned());
+    let start = |name: &str, peer: &str, seconds: &str| {
+        let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../recipes/drain-on-notice.sh"));
+        command.args([peer, seconds, "sh", "-c", "echo polled; test -e notice"]).current_dir(&dir);
+        command.env("SCATTERCTL", programs::path("scatterctl")).env("SCATTER_ADMIN", operator.admin.to_string());
+        Process::start(name, command, &dir.join(name))
+    };
+    assert_eq!(start("bad-limit", &peer, "2m").wait().code(), Some(2));
+    let mut recipe = start("recipe", &peer, "600");
+    wait::until_true("the recipe polls again", || recipe.output().matches("polled").count() > 1);
+    operator.wait_node_state(&id, "alive");
+
+    std::fs::write(dir.join("notice"), "").expect("a notice");
+    wait::until_true("the drain lacks a spare node", || recipe.output().contains("nowhere to go"));
+    assert_eq!(start("short-limit", &peer, "1").wait().code(), Some(1));
+    let mut stranger = start("stranger", "unknown", "2");
+    assert!(
+        stranger.wait().code() == Some(1) && stranger.output().contains("no running node"),
+        "{}",
+        stranger.output()
+    );
+
+    let spare = cluster.push_node(&settings);
+    cluster.nodes[spare].start();
+    assert!(recipe.wait().success(), "{}", recipe.output());
+    operator.wait_node_state(&id, "drained");
+    wait::until_true("three other nodes vote", || {
+        let voters = cluster.group().1;
+        voters.len() == 3 && !voters.contains(&id)
+    });
+    assert_eq!(get_with_retries(cluster.nodes[spare].http, "a").as_deref(), Some(&b"1"[..]));
 }

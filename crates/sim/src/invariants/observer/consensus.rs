@@ -105,6 +105,7 @@ impl Observer {
             let last = record.configurations.last().map(|(_, last)| last.version).unwrap_or_default();
             require(11, next.version == last.next(), || format!("configuration {} follows {last}", next.version))?;
             record.configurations.push((slot, next));
+            self.check_demotion(group)?;
         }
         Ok(())
     }

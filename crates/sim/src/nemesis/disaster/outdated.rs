@@ -332,6 +332,15 @@ impl World {
         Ok(true)
     }
 
+    /// Wipes `hosts`, and waits until the other members have recovered the group. They may lack its last entries.
+    pub(crate) fn recover_without(&mut self, group: GroupId, hosts: &[usize]) -> CheckResult {
+        self.observer.mark_outdated(group);
+        hosts.iter().for_each(|host| self.wipe(*host));
+        hosts.iter().try_for_each(|host| self.start(*host))?;
+        self.recover_lost()?;
+        self.await_recovery(group)
+    }
+
     /// Returns true if a group has lost its majority and is not recovered yet.
     pub(crate) fn awaits_recovery(&self) -> bool {
         !self.nemesis.lost.groups.is_empty()
