@@ -934,6 +934,32 @@ bugs! {
     RecoveryNeedsVoter => "recovery-needs-voter",
     /// A repair chooses its nodes without regard to the group's learners.
     LearnerNotReused => "learner-not-reused",
+    /// A repair takes a faulty learner although another node is spare.
+    FaultyLearnerRetried => "faulty-learner-retried",
+    /// A repair still prefers a learner whose promotion has timed out.
+    FailedPromotionForgotten => "failed-promotion-forgotten",
+    /// A complete group never gives up the promotion of a returned member.
+    ReturnRetriedForever => "return-retried-forever",
+    /// A repair waits for the promotion of a surplus voter.
+    RepairAwaitsReturn => "repair-awaits-return",
+    /// Returning members enlarge their group without limit.
+    SurplusUnbounded => "surplus-unbounded",
+    /// A leader removes demoted members by its own target size, before it knows the other voters' settings.
+    OwnTargetDiscardsDemoted => "own-target-discards-demoted",
+    /// A demoted member is removed because its node reports a drain while it stops or is degraded.
+    SelfDrainDiscardsDemoted => "self-drain-discards-demoted",
+    /// A shrunken group is merged into one that is just as small, which discards its demoted members.
+    MergeDiscardsDemoted => "merge-discards-demoted",
+    /// A drain removes a live voter without a replacement, because a dead voter counts as a surplus.
+    DeadVoterReplacesDrained => "dead-voter-replaces-drained",
+    /// Quick retries of a rejected repair use up the budget of other groups' repairs.
+    RetriesSpendReserve => "retries-spend-reserve",
+    /// A demotion of several voters waits because one of them is a witness of a range transfer.
+    WitnessBlocksDemotion => "witness-blocks-demotion",
+    /// The policies decide about a group whose newest members the leader has not applied.
+    UnappliedMembersIgnored => "unapplied-members-ignored",
+    /// A copy's window grows although its chunks could delay a heartbeat beyond the election timeout.
+    WindowDelaysHeartbeats => "window-delays-heartbeats",
 }
 
 scatter_protocol::bug_switch!();

@@ -65,6 +65,7 @@
 //! trace all, trace changes        includes or omits repeated messages
 //! neighbours A [G]                prints the known neighbour loads and far links
 //! learners A [G]                  prints the learners that a repair can use
+//! busy A [G]                      prints why the policies must not start anything
 //! reported A [G]                  prints the number of follower reads reported to A
 //! status                          prints the state of every replica
 //! ```
@@ -313,7 +314,7 @@ impl Runner {
             [
                 "propose" | "fill" | "expiring" | "read" | "transfer-leader" | "change" | "split" | "merge"
                 | "repartition" | "recover" | "load" | "neighbours" | "hint" | "member-read" | "reported" | "demote"
-                | "interrupt" | "learners",
+                | "interrupt" | "learners" | "busy",
                 node,
                 rest @ ..,
             ] => {
@@ -365,6 +366,10 @@ impl Runner {
                 let [all, ready] =
                     [found.learners, found.with_data].map(|it| String::from_iter(it.into_iter().map(render::letter)));
                 cluster.record_group(node, group, format!("useful learners {{{all}}}, with data {{{ready}}}"));
+            }
+            ("busy", []) => {
+                let reason = cluster.process(node).node.busy(group);
+                cluster.record_group(node, group, format!("policies wait for {reason:?}"));
             }
             ("split", [at]) => {
                 cluster.reshape(node, group, &label(), AdminOperation::Split { at: position(at) });

@@ -180,11 +180,11 @@ impl Checker<'_> {
     }
 }
 
-/// Runs one integration test of the core. The tests are short, so an unoptimised build takes the least time.
+/// Runs one unit or integration test of the core. The tests are short, so an unoptimised build takes the least time.
 fn run_core_test(name: &str, bug: Option<Bug>) -> Result<(), String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let output = Command::new("cargo")
-        .args(["test", "--package=scatter-core", "--features=planted", "--test=main"])
+        .args(["test", "--package=scatter-core", "--features=planted", "--lib", "--test=main"])
         .args(["core", "protocol"].map(|name| format!("--config=profile.dev.package.scatter-{name}.opt-level=0")))
         .arg("--target-dir")
         .arg(program.with_file_name("core-tests"))

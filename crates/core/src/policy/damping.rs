@@ -189,6 +189,11 @@ impl Damping {
         self.repair_at = self.retry_at.min(now.after(settings.retry.min(limit)));
     }
 
+    /// Cancels the quick retry of a rejected repair.
+    pub(super) fn defer_repair(&mut self, settings: &Settings, now: Instant) {
+        self.repair_at = self.retry_at.min(now.after(settings.retry));
+    }
+
     /// Records that a demotion has failed after `elapsed`. The pause before the next one leaves time for a repair.
     pub(super) fn demotion_failed(&mut self, elapsed: Duration, settings: &Settings, now: Instant) {
         self.demote_at = now.after(settings.retry.saturating_add(elapsed / 2));

@@ -13,7 +13,7 @@
 
 use super::placement::weakens;
 use super::roster::Roster;
-use super::{Action, Condition, Damping, Health, NodeHint, Proposal, Reason, Situation};
+use super::{Action, Condition, Damping, GroupFacts, Health, NodeHint, Proposal, Reason, Situation};
 use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
 use crate::types::NodeId;
@@ -32,10 +32,27 @@ const MAX_REINSTATEMENT_ATTEMPTS: u32 = 3;
 /// new voter would come later. A smaller copy takes less time than a further membership change.
 pub(super) const SERIAL_COPY_BYTES: u64 = 16 << 20;
 
-/// Ranks a node by the work that makes it a voter: a learner with data, a learner that is being copied, any other node.
-pub(super) fn work_left(situation: &Situation<'_>, node: NodeId) -> (bool, bool) {
-    let replication = situation.group.replication;
-    (!replication.with_data.contains(&node), !replication.learners.contains(&node))
+/// The work that makes a node a voter, from the least to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum WorkLeft {
+    Promotion,
+    RestOfCopy,
+    WholeCopy,
+    /// The node is a learner that is silent, hung or quarantined, or whose promotion has failed.
+    Unknown,
+}
+
+pub(super) fn work_left(situation: &Situation<'_>, node: NodeId) -> WorkLeft {
+    let GroupFacts { replication, descriptor, .. } = *situation.group;
+    if replication.with_data.contains(&node) {
+        WorkLeft::Promotion
+    } else if replication.learners.contains(&node) {
+        WorkLeft::RestOfCopy
+    } else if descriptor.configuration.member(node).is_some().or_bug(Bug::FaultyLearnerRetried, || false) {
+        WorkLeft::Unknown
+    } else {
+        WorkLeft::WholeCopy
+    }
 }
 
 /// Returns those of the `picked` nodes that need no copy.
@@ -83,10 +100,10 @@ pub(super) fn may_return(situation: &Situation<'_>, node: NodeId) -> bool {
 /// unless the group would become too large, or would depend more on one zone or host.
 pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>, memory: &Damping) -> Option<Proposal> {
     let Situation { settings, budget, now, .. } = *situation;
-    let may_try = memory.failed_attempts() < MAX_REINSTATEMENT_ATTEMPTS && budget.allows(settings, now, false);
-    if !(roster.demotes && roster.is_managed && roster.is_complete() && may_try)
-        .or_bug(Bug::ReturnedStaysLearner, || false)
-    {
+    let may_try = (memory.failed_attempts() < MAX_REINSTATEMENT_ATTEMPTS).or_bug(Bug::ReturnRetriedForever, || true)
+        && budget.allows(settings, now, false);
+    let is_healthy = roster.is_complete() && !roster.lacks_voter;
+    if !(roster.demotes && roster.is_managed && is_healthy && may_try).or_bug(Bug::ReturnedStaysLearner, || false) {
         return None;
     }
     situation.group.replication.with_data.iter().filter(|node| roster.learners.contains(node)).find_map(|&node| {
@@ -94,9 +111,10 @@ pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>, memory: 
         let joined = situation.group.descriptor.configuration.member(node)?.incarnation;
         let mut newer = Vec::from_iter(roster.voters.iter().filter(|voter| voter.member.incarnation > joined));
         newer.sort_by_key(|voter| Reverse(voter.member.incarnation));
+        let has_room = (roster.size() < roster.target + MAX_SURPLUS_VOTERS).or_bug(Bug::SurplusUnbounded, || true);
         let may_grow = match settings.one_group_per_node() {
             true => hint.replicas <= 1 && roster.size() < settings.full_size(),
-            false => !newer.is_empty() && roster.size() < roster.target + MAX_SURPLUS_VOTERS,
+            false => !newer.is_empty() && has_room,
         };
         let mut options = may_grow.then(Vec::new).into_iter().chain(newer.iter().map(|voter| vec![voter.node()]));
         let remove = options
@@ -109,7 +127,7 @@ pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>, memory: 
 /// Returns true if the group may lack voters. Its target is uncertain until the voters' settings are known.
 fn keeps_learners(roster: &Roster<'_>) -> bool {
     let mut live = roster.voters.iter().filter(|voter| voter.is_alive()).filter_map(|voter| voter.hint);
-    let knows_target = live.all(|hint| hint.settings.is_some());
+    let knows_target = live.all(|hint| hint.settings.is_some()).or_bug(Bug::OwnTargetDiscardsDemoted, || true);
     roster.demotes && (!(knows_target && roster.is_complete())).or_bug(Bug::DemotedDiscarded, || false)
 }
 
@@ -149,8 +167,10 @@ pub(super) fn remove_unused(
     let Situation { settings, now, .. } = *situation;
     let dead = dead(situation, roster);
     // A degraded node may be draining itself because of another replica.
-    let is_drained =
-        |hint: &NodeHint| hint.health == Health::Alive && hint.draining && !hint.stopping && !hint.degraded;
+    let is_drained = |hint: &NodeHint| {
+        let is_temporary = (hint.stopping || hint.degraded).or_bug(Bug::SelfDrainDiscardsDemoted, || false);
+        hint.health == Health::Alive && hint.draining && !is_temporary
+    };
     let is_unused = |node: &NodeId| {
         let is_spare = !keeps_learners(roster) && !dead.contains(node);
         !roster.demotes

@@ -17,6 +17,7 @@ use super::placement::{may_align, weakens};
 use super::roster::{Roster, Voter};
 use super::spread::{blocked_relief, migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
+use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, KeyRange, Position};
 use crate::rng::Rng;
 
@@ -126,7 +127,8 @@ pub(super) fn split(
 fn keeps_tolerance(situation: &Situation<'_>, roster: &Roster<'_>, source: &Neighbour<'_>) -> bool {
     let theirs: Vec<_> = source.voters().filter_map(|node| situation.hint(node)).collect();
     // The merge would discard the demoted members of `source`.
-    let size = if roster.demotes { source.members.len() } else { source.voters().count() };
+    let counts_learners = roster.demotes.or_bug(Bug::MergeDiscardsDemoted, || false);
+    let size = if counts_learners { source.members.len() } else { source.voters().count() };
     let wanted = theirs.iter().map(|hint| kept_voters(hint, size)).fold(size.min(roster.target), usize::max);
     roster.size() >= wanted && !weakens(situation.settings, &theirs, &roster.staying(&[]))
 }

@@ -115,7 +115,7 @@ fn should_interrupt(situation: &Situation<'_>, purpose: Purpose, memory: &mut Da
         return true;
     }
     if purpose == Purpose::Reinstatement {
-        return roster.lacks_voter;
+        return roster.lacks_voter.or_bug(Bug::RepairAwaitsReturn, || false);
     }
     let ready = &group.replication.with_data;
     let only_promotes = |proposal: Proposal| match proposal.action {

@@ -27,6 +27,7 @@ use super::placement::{
 };
 use super::roster::{Roster, Voter, VoterState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation, demotion_floor, learners};
+use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::cmp::Reverse;
@@ -215,9 +216,11 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
             return Some(Proposal { action: Action::TransferLeader { to }, reason });
         }
     }
-    // Members above the target size need no replacement. Each of the others gets its own, so that a partial drain keeps
-    // the spread too.
-    let (surplus, replaced) = draining.split_at(roster.size().saturating_sub(roster.target).min(draining.len()));
+    // Members above the target size need no replacement, but a lost voter replaces nobody. Each of the others gets its
+    // own, so that a partial drain keeps the spread too.
+    let kept = roster.voters.iter().filter(|voter| !matches!(voter.state, VoterState::Lost { .. })).count();
+    let above = kept.or_bug(Bug::DeadVoterReplacesDrained, || roster.size()).saturating_sub(roster.target);
+    let (surplus, replaced) = draining.split_at(above.min(draining.len()));
     let mut removed: Vec<NodeId> = surplus.iter().map(|voter| voter.node()).collect();
     let (mut added, mut obstacle) = (Vec::<&NodeHint>::new(), Obstacle::NoNode);
     for voter in replaced {

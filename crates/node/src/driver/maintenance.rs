@@ -20,7 +20,7 @@ use std::time::Duration;
 /// eviction.
 const FAR_ROUTES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A restarted short-lived node runs no policies for this long if a member is absent. After a restart of the whole
+/// A restarted short-lived node runs no policies for this long if a voter is absent. After a restart of the whole
 /// cluster, it would otherwise replace the members that start a moment later, or that gossip does not list yet.
 const RESTART_GRACE: Duration = Duration::from_secs(10);
 
@@ -140,7 +140,7 @@ impl Driver {
         if self.policy_runner.trusts_refusals {
             let has_restarted = self.identity.boot > 1 && gossip.uptime(now) < RESTART_GRACE;
             self.mark_refusing_nodes(now, &mut hints);
-            if has_restarted && self.misses_member(&hints) {
+            if has_restarted && self.misses_voter(&hints) {
                 return;
             }
         }
@@ -154,10 +154,10 @@ impl Driver {
         }
     }
 
-    /// Returns true if a member of a local group is not known to be alive.
-    fn misses_member(&self, hints: &[NodeHint]) -> bool {
+    /// Returns true if a voter of a local group is not known to be alive. Dead learners are normal under churn.
+    fn misses_voter(&self, hints: &[NodeHint]) -> bool {
         let alive = BTreeSet::from_iter(hints.iter().filter(|hint| hint.health == Health::Alive).map(|hint| hint.node));
-        self.node.members().any(|(member, _)| !alive.contains(&member.node))
+        self.node.voters().any(|voter| !alive.contains(&voter))
     }
 
     /// Marks the nodes whose hosts refuse connections as dead, so that no membership change waits for them.

@@ -85,10 +85,12 @@ impl Window {
         request.reply = Some(piece);
         // By Little's law, a window of `scaled / actual` chunks has the target latency.
         let micros = |time: Duration| usize::try_from(time.as_micros()).unwrap_or(usize::MAX).max(1);
-        let (target, actual) = (micros(MAX_LATENCY.min(self.fastest + MAX_QUEUEING)), micros(latency));
+        let queueing = MAX_QUEUEING.min(self.election_timeout / 3);
+        let (target, actual) = (micros(MAX_LATENCY.min(self.fastest + queueing)), micros(latency));
         let scaled = request.depth * target;
         // A heartbeat can wait behind the chunks, so two of them must take less than an election timeout.
-        let limit = if actual <= target && 2 * self.fastest < self.election_timeout {
+        let may_grow = (2 * self.fastest < self.election_timeout).or_bug(Bug::WindowDelaysHeartbeats, || true);
+        let limit = if actual <= target && may_grow {
             scaled.div_ceil(actual).clamp(self.limit, self.limit + 1)
         } else {
             self.limit.min(scaled / actual)
@@ -161,8 +163,12 @@ mod tests {
     /// Copies 200 chunks over a link with a round trip of 80 ms, which carries one chunk in `chunk_ms`. Returns the
     /// widest window, and the duration in round trips.
     fn copy(chunk_bytes: usize, chunk_ms: u64) -> (usize, u128) {
+        copy_with_timeout(chunk_bytes, chunk_ms, 310)
+    }
+
+    fn copy_with_timeout(chunk_bytes: usize, chunk_ms: u64, election_ms: u64) -> (usize, u128) {
         let (chunk, mut now, mut widest) = (Bytes::from(vec![0; chunk_bytes]), Instant(0), 0);
-        let mut window = Window::new(now, Duration::from_millis(310));
+        let mut window = Window::new(now, Duration::from_millis(election_ms));
         for number in 0..200 {
             let request = window.requests[0].clone();
             now = now.max(request.sent_at.after(Duration::from_millis(80))).after(Duration::from_millis(chunk_ms));
@@ -190,5 +196,10 @@ mod tests {
         assert!((2..=5).contains(&copy(1 << 20, 50).0));
         assert_eq!(copy(1 << 20, 170).0, 1);
         assert_eq!(copy(1 << 20, 1000).0, 1);
+    }
+
+    #[test]
+    fn short_election_timeout_gets_a_short_queue() {
+        assert!(copy_with_timeout(4096, 14, 190).0 < copy(4096, 14).0);
     }
 }

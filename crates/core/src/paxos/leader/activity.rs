@@ -5,6 +5,7 @@
 //! comment.
 
 use super::{Leader, Leading};
+use crate::planted::{Bug, OrBug};
 use crate::policy::Busy;
 use crate::replica::ReplicaState;
 
@@ -61,7 +62,8 @@ impl Leader {
             Some(Busy::TransferringLeadership)
         } else {
             // The policies see the applied members, so the group would reject their change as outdated.
-            (state.applied < state.configuration_slot).then_some(Busy::ChangingMembers)
+            let is_unapplied = state.applied < state.configuration_slot;
+            is_unapplied.or_bug(Bug::UnappliedMembersIgnored, || false).then_some(Busy::ChangingMembers)
         }
     }
 }

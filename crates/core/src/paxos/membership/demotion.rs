@@ -53,7 +53,8 @@ impl Leading<'_> {
     /// Leaves the witnesses out of a demotion that also names other voters. The transfer may wait for just those, and
     /// its end frees the witnesses for the next demotion.
     pub(super) fn spare_witnesses(&self, change: &mut MembershipChange, cx: &Context<'_>) {
-        if change.demote.iter().any(|node| !self.must_keep_vote(*node, cx)) {
+        if change.demote.iter().any(|node| !self.must_keep_vote(*node, cx)).or_bug(Bug::WitnessBlocksDemotion, || false)
+        {
             change.demote.retain(|node| !self.must_keep_vote(*node, cx));
         }
     }

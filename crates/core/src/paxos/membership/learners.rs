@@ -21,7 +21,7 @@ impl Leader {
                 peer.applied >= state.decided || peer.applied_at.max(Some(peer.progress.at)).is_some_and(is_recent);
             let works = is_recent(peer.replied_at) && peer.rebuilds_until <= now && (applies || !has_data(peer));
             works
-                && peer.avoided_until <= now
+                && (peer.avoided_until <= now).or_bug(Bug::FailedPromotionForgotten, || true)
                 && (!state.member_votes(peer.name.node)).or_bug(Bug::LearnerNotReused, || false)
         };
         let learners = || self.peers.values().filter(is_useful);

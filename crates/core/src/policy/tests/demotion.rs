@@ -1,6 +1,7 @@
 //! Tests of demotions, and of the runner's steps during a repair.
 
 use super::fixture::{Fixture, LATER, descriptor};
+use super::learners::with_replacements;
 use crate::group::Links;
 use crate::policy::{
     Busy, Command, Cost, Host, LedGroup, Nodes, Outcome, POLL_INTERVAL, RoundTrips, Runner, Sampler, Settings,
@@ -129,7 +130,7 @@ impl Leader {
 
     /// Polls a group whose running change, if any, adds the node `awaited`.
     fn poll(&mut self, nodes: &str, awaited: Option<u64>) -> String {
-        let mut host = Fixture::short_lived(5, nodes);
+        let mut host = with_replacements(nodes);
         host.busy = awaited.map(|_| Busy::ChangingMembers);
         host.replication.change = awaited.map(|node| vec![NodeId(node)]);
         self.1 = self.1.after(POLL_INTERVAL);
@@ -179,4 +180,25 @@ fn only_a_demotion_interrupts_an_operator() {
     let mut leader = Leader::new();
     assert_eq!(leader.poll("VVVVXrc", Some(7)), "");
     assert_eq!(leader.poll("VVVSXrc", Some(7)), "interrupt");
+}
+
+#[test]
+fn a_repair_interrupts_the_return_of_a_replaced_member() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.poll("VVVVXr", None), "+6");
+    leader.end(Outcome::Done);
+    assert_eq!(leader.poll("VVVVrV", None), "+5");
+    assert_eq!(leader.poll("VVVVrV", Some(5)), "");
+    assert_eq!(leader.poll("VVVXrV", Some(5)), "interrupt");
+}
+
+#[test]
+fn quick_retries_leave_half_of_the_budget() {
+    let mut leader = Leader::new();
+    for outcome in [Outcome::Done, Outcome::Done, Outcome::Rejected, Outcome::Rejected] {
+        assert_eq!(leader.poll("VVVVX.", None), "+6");
+        leader.end(outcome);
+    }
+    (0..4).for_each(|_| assert_eq!(leader.poll("VVVVX.", None), ""));
+    assert!((0..6).any(|_| leader.poll("VVVVX.", None) == "+6"));
 }

@@ -6,6 +6,7 @@ use crate::policy::{Cost, GroupLoad, Health, Outcome};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::Incarnation;
+use std::time::Duration;
 
 #[test]
 fn repairs_prefer_learners_and_those_with_data_first() {
@@ -102,7 +103,7 @@ fn a_replaced_member_has_the_damping_time_to_return() {
 }
 
 /// Returns a group in which the nodes from 6 on have joined later.
-fn with_replacements(nodes: &str) -> Fixture {
+pub(super) fn with_replacements(nodes: &str) -> Fixture {
     let mut fixture = Fixture::short_lived(5, nodes);
     fixture.members.iter_mut().skip(5).for_each(|member| member.incarnation = Incarnation(member.node.0));
     fixture
@@ -146,4 +147,25 @@ fn a_returned_member_spares_the_repair_budget_and_is_not_retried_forever() {
         failing.memory.ended(Outcome::Failed, &failing.settings, Instant(0), &mut Rng::new(1));
         assert_eq!(failing.at_once(1), expected);
     }
+}
+
+#[test]
+fn a_faulty_learner_is_the_last_resort() {
+    for (nodes, expected) in [("VVVVc.", "+6"), ("VVVc.", "+5"), ("VVVVc", "+5")] {
+        for seed in 0..20 {
+            let mut fixture = Fixture::short_lived(5, nodes);
+            let faulty = fixture.replication.learners.remove(0);
+            fixture.node(faulty.0).age *= 2;
+            assert_eq!(fixture.at_once(seed), expected, "{nodes}");
+        }
+    }
+}
+
+#[test]
+fn a_dead_voter_replaces_no_draining_one() {
+    let mut fixture = Fixture::short_lived(3, "VVVX.");
+    fixture.node(4).health = Health::Dead { since: Instant(LATER.0 - 2_000_000_000) };
+    fixture.memory.demotion_failed(Duration::ZERO, &fixture.settings, LATER);
+    fixture.node(2).draining = true;
+    assert_eq!(fixture.at_once(1), "+5 -2");
 }
