@@ -221,6 +221,8 @@ pub enum Scenario {
     CutsOverIntents,
     /// A split, a merge and a restart occur before a cut is read.
     ChangesUnderCut,
+    /// Two voters are demoted before a cut is read, and stay learners during a second cut.
+    DemotionUnderCut,
     /// A member is down while a cut is taken and expires, and then replays the `Pin`.
     ReplayedPin,
     /// A continuous backup meets an unresolved transaction, a split and a merge, and restarts in between.
@@ -327,6 +329,7 @@ impl World {
             Some(Scenario::DelayedCutCalls) => self.with_cut_keys(Self::delay_cut_calls),
             Some(Scenario::CutsOverIntents) => self.with_cut_keys(Self::cut_over_intents),
             Some(Scenario::ChangesUnderCut) => self.with_cut_keys(Self::change_under_cut),
+            Some(Scenario::DemotionUnderCut) => self.with_cut_keys(Self::demote_under_cut),
             Some(Scenario::ReplayedPin) => self.with_cut_keys(Self::replay_expired_pin),
             Some(Scenario::FollowedChanges) => self.with_cut_keys(Self::follow_changes),
             Some(Scenario::SteadyWatch) => self.watch_steadily(),

@@ -121,6 +121,16 @@ fn every_repair_story_passes() {
 }
 
 #[test]
+fn a_cut_outlasts_a_demotion() {
+    catch_panics();
+    let plans = (1..).map(|seed| Plan { duration: 0, ..Plan::draw(seed, Some(Profile::Cuts)) });
+    let plans = plans.filter(|plan| plan.scenario == Some(Scenario::DemotionUnderCut)).take(3);
+    let reports = Vec::from_iter(plans.map(|plan| run_plan(plan, false)));
+    reports.iter().for_each(|report| assert_eq!(report.failure, None, "seed {}", report.seed));
+    assert!(reports.iter().any(|report| report.demotions > 0));
+}
+
+#[test]
 fn demotions_meet_the_other_mechanisms() {
     catch_panics();
     let plans = (1..=2_000).map(|seed| Plan::draw(seed, None));

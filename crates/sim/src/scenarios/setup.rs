@@ -67,7 +67,7 @@ impl World {
     }
 
     /// Returns the hosts of all voters except the leader. The list is empty if the group has no leader.
-    pub(super) fn followers_of(&self, group: GroupId) -> Vec<usize> {
+    pub(crate) fn followers_of(&self, group: GroupId) -> Vec<usize> {
         let Some(leader) = self.leader_of(group) else { return Vec::new() };
         let all = self.observer.configuration(group).map(voters).unwrap_or_default();
         all.iter().filter_map(|node| self.directory.get(node).copied()).filter(|host| *host != leader).collect()

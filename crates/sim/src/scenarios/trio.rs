@@ -65,12 +65,12 @@ impl World {
     }
 
     /// Returns the node IDs of `hosts`.
-    pub(super) fn nodes_on(&self, hosts: &[usize]) -> Vec<NodeId> {
+    pub(crate) fn nodes_on(&self, hosts: &[usize]) -> Vec<NodeId> {
         hosts.iter().filter_map(|host| self.hosts[*host].node_id()).collect()
     }
 
     /// Changes the members of a group. Returns true if the change is decided in time.
-    pub(super) fn replace_members(
+    pub(crate) fn replace_members(
         &mut self,
         group: GroupId,
         added: &[usize],

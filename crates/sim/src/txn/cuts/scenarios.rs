@@ -1,6 +1,7 @@
 //! The liveness checks and scenarios of cuts, which follow the fault phase.
 
 use super::clients::{Client, Delayed, Script, Task};
+use crate::host::PendingRequest;
 use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::txn::Request;
@@ -10,6 +11,7 @@ use crate::txn::generator::Job;
 use crate::txn::phases::TIMEOUT;
 use crate::world::World;
 use scatter_core::codec::{Decode, Encode};
+use scatter_core::input::Input;
 use scatter_core::ops::admin::Side;
 use scatter_core::ring::{Key, Position};
 use scatter_core::txn::{Action, Branch, Decision, TxnCommand};
@@ -124,6 +126,28 @@ impl World {
         self.crash(host);
         self.start(host)?;
         self.release_cut_calls(client);
+        Ok(())
+    }
+
+    /// I90: a cut outlasts the demotion of the voters that have pinned it, and needs no demoted member.
+    pub(crate) fn demote_under_cut(&mut self, CutKeys { first, group, .. }: CutKeys) -> CheckResult {
+        let client = self.start_delayed_cut(Delayed::Pages, Script::default())?;
+        let hosts = Vec::from_iter(self.followers_of(group).into_iter().take(2));
+        let nodes = self.nodes_on(&hosts);
+        if let Some(leader) = self.leader_of(group)
+            && let Some(request) = self.register_request(leader, PendingRequest::Admin)
+        {
+            self.input(leader, Input::Demote { request, group, nodes: nodes.clone(), version: None })?;
+        }
+        // The faults may have left the group too small for a demotion.
+        let is_demoted = |world: &Self| nodes.iter().all(|node| world.observer.is_demoted(group, *node));
+        let has_demoted = self.idle_until(2 * SECOND, is_demoted)?;
+        self.run_job(Job::unconditional([put(&first)]))?;
+        self.complete_cut(client)?;
+        self.take_cut()?;
+        if has_demoted {
+            self.replace_members(group, &hosts, &[])?;
+        }
         Ok(())
     }
 
