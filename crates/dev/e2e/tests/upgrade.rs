@@ -468,3 +468,48 @@ fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
     workload.wait_progress(PROGRESS);
     workload.finish(&addresses);
 }
+
+#[test]
+fn short_lived_nodes_repair_during_an_upgrade_and_demote_after_it() {
+    // Only a refused connection counts as a death.
+    let settings = [("policy.short_lived_nodes", "true"), ("gossip.suspect_for_ms", "300000")];
+    let mut cluster = Cluster::prepare(5, &settings);
+    cluster.nodes[3..].iter_mut().for_each(|node| node.set_executable(RELEASED("scatter-node")));
+    cluster.start_nodes();
+    cluster.wait_ready();
+    // A copy of these values has several chunks.
+    let value = |key: u8| vec![key; 256 << 10];
+    (0..16).for_each(|key| drop(put_with_retries(cluster.nodes[0].http, &format!("k{key}"), &value(key))));
+    let replica = |node: &Member| node.status()["replicas"][0].clone();
+    let wait_until_running_nodes_vote = |cluster: &Cluster| {
+        let mut running = Vec::from_iter(cluster.nodes.iter().filter(|node| node.is_running()).map(Member::id));
+        running.sort();
+        wait::until_true("exactly the running nodes vote", || cluster.group().1 == running);
+    };
+
+    cluster.nodes[1..3].iter_mut().for_each(Member::kill);
+    for version in [RELEASED, CURRENT] {
+        let spare = cluster.push_node(&settings);
+        cluster.nodes[spare].set_executable(version("scatter-node"));
+        cluster.nodes[spare].start();
+    }
+    cluster.wait_ready();
+    wait_until_running_nodes_vote(&cluster);
+    assert_eq!(replica(&cluster.nodes[0])["feature_level"], 8);
+    assert!(!cluster.nodes.iter().any(|node| node.output().contains("action=Demote")));
+
+    for index in 3..6 {
+        let node = &mut cluster.nodes[index];
+        assert!(node.terminate().success(), "{} did not shut down cleanly", node.name);
+        node.set_executable(CURRENT("scatter-node"));
+        node.start();
+        node.wait_ready();
+    }
+    wait::until_true("the feature level rises", || replica(&cluster.nodes[6])["feature_level"] == 9);
+    wait_until_running_nodes_vote(&cluster);
+    cluster.nodes[3..5].iter_mut().for_each(Member::kill);
+    wait_until_running_nodes_vote(&cluster);
+    assert!(cluster.nodes.iter().any(|node| node.output().contains("action=Demote")));
+    cluster.nodes[0].kill();
+    (0..16).for_each(|key| assert!(get_with_retries(cluster.nodes[5].http, &format!("k{key}")) == Some(value(key))));
+}
