@@ -16,7 +16,7 @@ const MAX_LINE_BYTES: usize = 63 << 10;
 /// Returns the event ID of a cursor.
 pub(super) fn id<B>(cursor: &Cursor, Watch { cluster, spec, is_span, .. }: &Watch<B>) -> String {
     let cursor = if *is_span { cursor } else { &cursor.abbreviated(spec) };
-    URL_SAFE_NO_PAD.encode(cursor.encode(*cluster, spec))
+    URL_SAFE_NO_PAD.encode(cursor.encode_in_full(*cluster, spec))
 }
 
 /// Returns the text of an event that follows the cursor `before`. Watchers that share the event share its text.

@@ -278,8 +278,10 @@ impl Mock {
         if cursor.spans().count() > MAX_GROUPS {
             return problem(413, "too-large");
         }
-        let body =
-            format!("event: live\nid: {}\ndata: {{}}\n\n", URL_SAFE_NO_PAD.encode(cursor.encode(cluster, &spec)));
+        let body = format!(
+            "event: live\nid: {}\ndata: {{}}\n\n",
+            URL_SAFE_NO_PAD.encode(cursor.encode_in_full(cluster, &spec))
+        );
         reply(200, &[("content-type", "text/event-stream"), ("scatter-watch-format", "2")], body)
     }
 

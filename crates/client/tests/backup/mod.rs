@@ -47,12 +47,17 @@ impl Setup {
 
     /// Starts `scatterctl` with the arguments in `line`, after the shell commands in `prelude`.
     fn spawn(&self, prelude: &str, line: &str) -> Child {
+        self.command(prelude, line).spawn().expect("sh starts")
+    }
+
+    fn command(&self, prelude: &str, line: &str) -> Command {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &format!("{prelude}\nexec \"$0\" {line}"), env!("CARGO_BIN_EXE_scatterctl")]);
         command.env_clear().env("HOME", self.dir.path()).current_dir(&self.dir);
         command.envs([("SCATTER_GATEWAY", &self.url), ("AWS_ENDPOINT_URL", &self.url)]);
         command.envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret"), ("AWS_MAX_ATTEMPTS", "2")]);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("sh starts")
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        command
     }
 
     async fn expect(&self, code: i32, line: &str, message: &str) {

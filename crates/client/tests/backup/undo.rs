@@ -111,10 +111,12 @@ async fn undo_warns_of_damage_that_it_may_miss() {
 }
 
 #[tokio::test]
-async fn undo_asks_on_a_terminal() {
+async fn undo_asks_on_a_terminal_unless_a_script_runs_it() {
     let setup = Setup::new().await;
     let [from, to] = damage(&setup).await;
-    for (option, answer, code) in [("", "no", 1), ("", "yes", 0), ("--yes", "no", 0)] {
+    for (is_typed, option, answer, code) in
+        [(true, "", "no", 1), (true, "", "yes", 0), (true, "--yes", "no", 0), (false, "", "no", 0)]
+    {
         let (mut keyboard, mut terminal) = (0, 0);
         // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
         let [mut keyboard, _terminal] = unsafe {
@@ -123,7 +125,12 @@ async fn undo_asks_on_a_terminal() {
         };
         writeln!(keyboard, "{answer}").unwrap();
         let line = format!("backup undo t --from {from} --to {to} {option} <>/dev/fd/{terminal} 2>&0");
-        setup.expect(code, &line, "").await;
+        let mut command = setup.command("", &line);
+        if is_typed {
+            // An interactive shell does the same.
+            command.process_group(0);
+        }
+        finish(command.spawn().unwrap(), Some(code), "").await;
         assert_eq!(setup.take_data().len(), usize::from(code == 0));
     }
 }

@@ -40,10 +40,10 @@ fn check_watch(spec: &WatchSpec, input: &Bytes) {
     drop(Cursor::decode(input, CLUSTER, spec));
     let Ok(forged) = Cursor::from_all(input.clone()) else { return };
     assert_eq!(forged.to_bytes(), input);
-    if let Ok(cursor) = Cursor::decode(&forged.encode(CLUSTER, spec), CLUSTER, spec) {
+    if let Ok(cursor) = Cursor::decode(&forged.encode_in_full(CLUSTER, spec), CLUSTER, spec) {
         assert_eq!(cursor, forged);
         let id = cursor.abbreviated(spec);
-        assert!(id.encode(CLUSTER, spec).len() <= MAX_CURSOR_BYTES);
+        assert!(id.encode_in_full(CLUSTER, spec).len() <= MAX_CURSOR_BYTES);
         drop(Abbreviation::of(&id, spec).and_then(|short| short.expand(spec, std::iter::empty())));
         let _ = cursor.at(&Position::first());
     }

@@ -117,9 +117,10 @@ mod tests {
             marks.extend([(position(prefix, 900, 100), Some(Version(5000))), (position(prefix, 901, 100), None)]);
             let cursor = Cursor::from_marks(marks).unwrap();
             let decode = |bytes: &[u8]| Cursor::decode(bytes, ClusterId(1), &spec).unwrap();
-            assert_eq!(decode(&cursor.encode(ClusterId(1), &spec)), cursor);
+            assert_eq!(decode(&cursor.encode_in_full(ClusterId(1), &spec)), cursor);
+            assert_eq!(decode(&cursor.encode(ClusterId(1), &spec)), Cursor::default());
 
-            let id = cursor.abbreviated(&spec).encode(ClusterId(1), &spec);
+            let id = cursor.abbreviated(&spec).encode_in_full(ClusterId(1), &spec);
             assert!(id.len() <= MAX_CURSOR_BYTES, "{} bytes", id.len());
             let short = Abbreviation::of(&decode(&id), &spec).unwrap();
             assert_eq!(short.expand(&spec, groups.iter()), Some(cursor));

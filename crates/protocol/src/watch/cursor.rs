@@ -7,7 +7,7 @@ use crate::types::{ClusterId, Version};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The maximum size of the cursor in an event ID. Its Base64 form has 4 KiB, which proxies accept in a header.
+/// The maximum size of [`Cursor::encode`]. Its Base64 form has 4 KiB, which proxies accept in a header.
 pub const MAX_CURSOR_BYTES: usize = 3 << 10;
 
 /// The maximum number of marks that a node accepts in a poll.
@@ -49,10 +49,18 @@ impl Cursor {
         self.marks[self.marks.partition_point(|(from, _)| from <= position) - 1].1
     }
 
-    /// Encodes the cursor with a checksum that ties it to the cluster and the range. The size grows with the
-    /// number of groups in the range, by up to one key and 21 bytes each.
+    /// Encodes the cursor with a checksum that ties it to the cluster and the range. If the result would exceed
+    /// [`MAX_CURSOR_BYTES`], encodes the default cursor instead. [`Self::encode_in_full`] has no such limit.
     #[must_use]
     pub fn encode(&self, cluster: ClusterId, spec: &WatchSpec) -> Vec<u8> {
+        let bytes = self.encode_in_full(cluster, spec);
+        if bytes.len() > MAX_CURSOR_BYTES { Self::default().encode_in_full(cluster, spec) } else { bytes }
+    }
+
+    /// Like [`Self::encode`], but keeps the position of a watch over many groups. The size grows by up to one key and
+    /// 21 bytes for each group in the range.
+    #[must_use]
+    pub fn encode_in_full(&self, cluster: ClusterId, spec: &WatchSpec) -> Vec<u8> {
         let mut bytes = Vec::from((FORMAT, self.marks.clone()).to_bytes());
         bytes.extend_from_slice(&checksum(&bytes, cluster, spec));
         if self.marks.len() > MAX_MARKS { Self::default().encode(cluster, spec) } else { bytes }
@@ -70,7 +78,7 @@ impl Cursor {
         }
     }
 
-    /// Returns an upper bound on the size of [`Self::encode`].
+    /// Returns an upper bound on the size of [`Self::encode_in_full`].
     #[doc(hidden)]
     pub fn encoded_bytes(&self) -> usize {
         FRAME_BYTES + self.marks.iter().map(|(at, _)| Self::boundary_bytes(at)).sum::<usize>()

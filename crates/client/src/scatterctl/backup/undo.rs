@@ -57,11 +57,19 @@ impl Action {
     }
 }
 
+/// Returns true if a person has typed this command at a terminal. A script may run on a terminal too, but only an
+/// interactive shell makes each command the leader of a process group. `ssh -t` and `docker run -t` start a session.
+fn is_typed_command() -> bool {
+    // SAFETY: the calls take no pointers, and cannot fail for the calling process.
+    let is_job = unsafe { libc::getpgrp() == libc::getpid() && libc::getsid(0) != libc::getpid() };
+    is_job && io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 pub(super) async fn undo(remote: &Remote, output: &Output, options: Undo) -> Result<(), Failure> {
     let (plan, mut history) = prepare(remote, &options).await.map_err(unwritten)?;
     let Plan { from, to, .. } = plan;
     let period = format!("--from {from} --to {to}");
-    let is_interactive = !options.yes && !options.dry_run && io::stdin().is_terminal() && io::stderr().is_terminal();
+    let is_interactive = !options.yes && !options.dry_run && is_typed_command();
     if announce(&plan, &options, &period).map_err(temporary_error).map_err(unwritten)? && is_interactive {
         confirm("This also reverts the correct writes of that period.")?;
     }

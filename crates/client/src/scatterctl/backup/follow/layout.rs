@@ -124,7 +124,7 @@ impl Layout {
             for index in 0..count {
                 let (spec, own) = (layout.spec(index)?, cursor.within(&layout.span(index)));
                 let own = if layout.starts.is_some() { own } else { own.abbreviated(&spec) };
-                layout.ids[index] = URL_SAFE_NO_PAD.encode(own.encode(cluster, &spec));
+                layout.ids[index] = URL_SAFE_NO_PAD.encode(own.encode_in_full(cluster, &spec));
             }
         }
         Some(layout)
