@@ -27,16 +27,22 @@ case $benchmark in
     consul) options+=(--consul "$(scripts/tools.sh consul)") ;;
     deployed | scans | full | transactions | coordination | backup | follow | snapshots | security | neighbours) ;;
     scale | field) ;;
+    # The docs compare no releases.
+    release) publish= ;;
     *) echo "bench.sh: there is no benchmark $benchmark; see docs/reference/benchmarks.md" >&2 && exit 2 ;;
 esac
-if [ "$benchmark" = scale ] && [ "$(id -u)" != 0 ]; then
+if [[ $benchmark = scale || $benchmark = release && " $*" != *" --parts"* ]] && [ "$(id -u)" != 0 ]; then
     echo "bench.sh: this benchmark sets CPU quotas with cgroups, which needs root" >&2
     exit 1
 fi
 [ -z "$publish" ] || options+=(--made-by "$made_by" --write docs/reference/benchmarks.md)
-[[ $benchmark =~ ^(security|neighbours|field|groups|follow|snapshots|consul)$ ]] ||
+[[ $benchmark =~ ^(security|neighbours|field|groups|follow|snapshots|consul|release)$ ]] ||
     options+=(--etcd "$(scripts/etcd.sh)")
 scripts/bench-build.sh "$publish"
+if [[ $benchmark = release && " ${arguments[*]}" != *" --against"* ]]; then
+    released=$(scripts/release.sh "$(sed -n 's/^RELEASE := //p' Makefile)" optimised)
+    options+=(--against "$released")
+fi
 echo "bench.sh: measuring; run nothing else on this host" >&2
 # A container engine's packet filters cost as much CPU as a bare HTTP server. A new network namespace has no filters.
 isolate=()

@@ -41,3 +41,10 @@ def test_a_modified_tree_is_measured_only_without_publishing(monkeypatch: pytest
     with pytest.raises(subprocess.CalledProcessError):
         bench("field")
     assert bench("field", "--no-publish")[-1] == "field"
+
+
+def test_the_last_release_is_measured_without_publishing() -> None:
+    Path("Makefile").write_text("RELEASE := abc\n")
+    Path("scripts/release.sh").write_text('#!/bin/sh\necho "$1-$2"\n')
+    assert bench("release", "--parts=restore")[-1] == "release --against abc-optimised --parts=restore"
+    assert bench("release", "--parts=restore", "--against=other")[-1] == "release --parts=restore --against=other"

@@ -106,6 +106,20 @@ pub fn measure(options: &BackupOptions, programs: &Programs, dir: &Path) -> Resu
     Ok(text + &steps.markdown())
 }
 
+/// Backs up `keys` keys, and returns the keys per second at which they are restored into a new cluster.
+pub(crate) fn restore_rate(programs: &Programs, dir: &Path, keys: u64) -> Result<f64, BoxError> {
+    let backups = tempfile::tempdir_in(dir)?;
+    let run = |words: &str, cluster: &Cluster| {
+        let command = scatterctl(programs, gateway(cluster)?, words, backups.path());
+        steps::execute(words, command, dir, Duration::MAX, drop)
+    };
+    run("backup create", &start_filled(1, programs, &dir.join("source"), keys)?)?;
+    let cluster = Cluster::start(System::Scatter, programs, &dir.join("target"))?;
+    let restore = run("restore", &cluster)?;
+    scans::long::stream(gateway(&cluster)?, "keys_only", keys)?;
+    Ok(keys as f64 / (restore.until - restore.from).as_secs_f64())
+}
+
 fn start_filled(groups: u16, programs: &Programs, dir: &Path, keys: u64) -> Result<Cluster, BoxError> {
     eprintln!("writing {keys} keys to Scatter");
     let setup = Setup { settings: policies_off().collect(), admin: true, ..Setup::default() };

@@ -24,6 +24,8 @@ pub enum Command {
     Compare(CompareOptions),
     /// Compare with etcd over TLS and with tokens, through a gateway to eight groups.
     Deployed(crate::deployed::DeployedOptions),
+    /// Measure the last release and this one in turns, and fail if a rate has fallen by more than 10 %.
+    Release(crate::release::ReleaseOptions),
     /// Measure the cost of groups, splits, merges and the replacement of a dead member.
     Groups(GroupsOptions),
     /// Compare scan pages with etcd, and measure the effect of one long scan on other requests.

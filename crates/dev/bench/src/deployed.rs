@@ -7,7 +7,7 @@ mod layout;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::{Programs, System};
+use crate::cluster::{Cluster, Programs, System};
 use crate::compare::{self, Settings};
 use crate::error::BoxError;
 use crate::groups::setup::{node_ids, operator};
@@ -95,6 +95,13 @@ pub fn run(options: &DeployedOptions, programs: &Programs, dir: &Path) -> Result
         format!("Before the rounds, {before}.\nAfterwards, {after}.")
     };
     options.tables.publish(SECTION, &format!("{}{}\n{layout}\n", facts.markdown(), report::gateway_markdown(&runs)))
+}
+
+/// Starts Scatter with its groups, but without etcd.
+pub(crate) fn start_alone(programs: &Programs, dir: &Path) -> Result<Cluster, BoxError> {
+    let cluster = clusters::start_scatter(&Files::create(&dir.join("security"))?, programs, &dir.join("scatter"))?;
+    operator(&cluster)?.split_evenly(GROUPS, &node_ids(&cluster)?)?;
+    Ok(cluster)
 }
 
 fn routes(system: System, connections: usize) -> &'static [Route] {

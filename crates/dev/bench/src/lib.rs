@@ -6,6 +6,7 @@
 //! - [`compare`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
 //!   [`transactions`], [`coordination`], [`consul`], [`field`], [`chirp`] and [`paper`] implement those subcommands.
 //! - [`deployed`] repeats the rounds of [`compare`] with TLS, tokens and eight groups.
+//! - [`release`] alternates the last release and this one.
 
 pub mod affinity;
 pub mod backup;
@@ -37,6 +38,7 @@ pub mod options;
 pub mod paper;
 pub mod probe;
 pub mod process;
+pub mod release;
 pub mod report;
 pub mod response;
 pub mod scale;

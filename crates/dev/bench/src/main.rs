@@ -17,7 +17,7 @@ use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
     backup, batches, chirp, compare, consul, coordination, deployed, field, floor, full, groups, host, interrupt, load,
-    neighbours, options, paper, process, scale, scans, security, transactions,
+    neighbours, options, paper, process, release, scale, scans, security, transactions,
 };
 
 fn main() -> ExitCode {
@@ -27,6 +27,7 @@ fn main() -> ExitCode {
         Command::Load(options) => run_load(&options),
         Command::Compare(options) => run_compare(&options),
         Command::Deployed(options) => run_deployed(&options),
+        Command::Release(options) => run_release(&options),
         Command::Groups(options) => run_groups(&options),
         Command::Scans(options) => run_scans(&options),
         Command::Full(options) => run_full(&options),
@@ -186,6 +187,12 @@ fn run_deployed(options: &deployed::DeployedOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let (programs, dir) = prepare(&options.paths)?;
     deployed::run(options, &programs, dir.path())
+}
+
+fn run_release(options: &release::ReleaseOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    release::run(options, &programs, dir.path())
 }
 
 fn run_groups(options: &GroupsOptions) -> Result<(), BoxError> {

@@ -12,6 +12,7 @@ use crate::workload::MAX_KEYS;
 
 /// Maximum number of nodes in one run.
 const MAX_NODES: usize = 96;
+const MIN_PUBLISHED_ROUNDS: u16 = 3;
 
 /// The options of `scale`.
 #[derive(Args, Debug)]
@@ -20,6 +21,9 @@ pub struct ScaleOptions {
     /// The parts to measure.
     #[arg(long, value_delimiter = ',', default_values = ["steps", "control"])]
     pub parts: Vec<Part>,
+    /// Number of times that each part is measured. Rates under a quota vary widely, so published results need three.
+    #[arg(long, default_value_t = MIN_PUBLISHED_ROUNDS, value_parser = value_parser!(u16).range(1..))]
+    pub rounds: u16,
     /// Workloads of the `steps`, `direct`, `control` and `etcd` parts.
     #[arg(long, value_delimiter = ',', default_values = ["put"])]
     pub workloads: Vec<Work>,
@@ -65,7 +69,7 @@ pub struct ScaleOptions {
     /// An additional node setting; may be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Copy the servers' logs into this directory.
+    /// Copy the servers' logs into this directory, with a subdirectory for each round.
     #[arg(long, value_name = "DIR")]
     pub keep_logs: Option<PathBuf>,
     /// Paths of the binaries and the data.
@@ -96,6 +100,10 @@ impl ScaleOptions {
         require(
             [self.window, self.calm, self.step].iter().all(|time| time.as_secs() >= 2),
             "--window, --calm and --step must be at least 2s",
+        )?;
+        require(
+            self.tables.document().is_none() || self.rounds >= MIN_PUBLISHED_ROUNDS,
+            &format!("published results need --rounds of at least {MIN_PUBLISHED_ROUNDS}"),
         )?;
         require(self.set.iter().all(|setting| setting.contains('=')), "--set takes KEY=VALUE")
     }

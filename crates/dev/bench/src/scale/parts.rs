@@ -21,6 +21,13 @@ const SMALL_CLIENTS: usize = 256;
 const OPEN_FILES: u64 = 65_536;
 const NO_SPLITS: &str = "policy.split=false";
 
+/// Checks that this process may set CPU quotas, and raises its limit on open files.
+pub(crate) fn check_host() -> Result<(), BoxError> {
+    drop(Quota::new(100)?);
+    rlimit::increase_nofile_limit(OPEN_FILES)?;
+    Ok(())
+}
+
 /// Runs the requested parts of the benchmark, and adds each run to `results`.
 pub(super) fn measure(
     options: &ScaleOptions,
@@ -29,13 +36,12 @@ pub(super) fn measure(
     results: &mut Results,
 ) -> Result<(), BoxError> {
     // Report missing permissions or a missing etcd before anything starts.
-    drop(Quota::new(100)?);
-    rlimit::increase_nofile_limit(OPEN_FILES)?;
+    check_host()?;
     if options.parts.contains(&Part::Etcd) && Command::new(&programs.etcd).arg("--version").output().is_err() {
         return Err(format!("{} does not run; pass --etcd \"$(scripts/etcd.sh)\"", programs.etcd.display()).into());
     }
-    let mut bench = Bench { options, programs, dir, results };
-    for &part in &options.parts {
+    for (round, &part) in (1..=options.rounds).flat_map(|round| options.parts.iter().map(move |part| (round, part))) {
+        let mut bench = Bench { options, programs, dir, round, results: &mut *results };
         let mut each_workload =
             |counts: &[usize]| options.workloads.iter().try_for_each(|work| bench.growth(part, *work, counts));
         match part {
@@ -53,6 +59,7 @@ struct Bench<'a> {
     options: &'a ScaleOptions,
     programs: &'a Programs,
     dir: &'a Path,
+    round: u16,
     results: &'a mut Results,
 }
 
@@ -190,7 +197,8 @@ impl Bench<'_> {
     }
 
     fn fleet(&self, name: &str) -> Fleet {
-        Fleet::new(name, self.dir, self.options.keep_logs.as_deref())
+        let logs = self.options.keep_logs.as_ref().map(|logs| logs.join(format!("round-{}", self.round)));
+        Fleet::new(name, self.dir, logs.as_deref())
     }
 
     fn recorder(&self, case: Case, clusters: &[Cluster]) -> Result<Recorder, BoxError> {

@@ -201,8 +201,13 @@ impl Results {
         self.runs.iter().filter(|run| parts.contains(&run.case.part))
     }
 
-    /// Returns the last stage of a case, if the case was run.
-    pub fn last_stage(&self, case: Case) -> Option<&Stage> {
-        self.runs.iter().find(|run| run.case == case)?.stages.last()
+    /// Returns the runs of a case, one for each round.
+    pub fn rounds(&self, case: Case) -> Vec<&Run> {
+        self.runs.iter().filter(|run| run.case == case).collect()
+    }
+
+    /// Returns the last stage of a case, if the case was run in this round.
+    pub fn last_stage(&self, case: Case, round: usize) -> Option<&Stage> {
+        self.rounds(case).get(round)?.stages.last()
     }
 }

@@ -6,6 +6,7 @@ use scatter_figure::with_commas;
 
 use super::analysis::{self, ratio};
 use super::results::{Case, GROWTH, Generator, Load, Part, Results, Run, Stage, name};
+use crate::table::{Spread, spread};
 
 const NONE: &str = "–";
 
@@ -71,44 +72,69 @@ fn describe_growth(run: &Run) -> String {
 }
 
 fn growth(results: &Results) -> String {
-    results.of(&GROWTH).map(|run| steps(results, run) + &read_back(run)).collect()
+    let cases = BTreeSet::from_iter(results.of(&GROWTH).map(|run| run.case));
+    cases.into_iter().map(|case| steps(results, case) + &read_back(&results.rounds(case))).collect()
 }
 
-fn steps(results: &Results, run: &Run) -> String {
-    let has_etcd = results.of(&[Part::Etcd]).next().is_some();
+/// Shows the valid values of all rounds as "median (min–max)", or as one value if they look the same.
+fn range(values: impl Iterator<Item = Option<f64>>, show: fn(Option<f64>) -> String) -> String {
+    let Some(Spread { median, min, max, .. }) = spread(values.flatten().filter(|value| value.is_finite())) else {
+        return NONE.to_owned();
+    };
+    let [median, min, max] = [median, min, max].map(|value| show(Some(value)));
+    let min = min.trim_end_matches([' ', '%', 's']);
+    if max.split(' ').next() == Some(min) { median } else { format!("{median} ({min}–{max})") }
+}
+
+/// Returns the range of the final rates, and counts the rounds that are invalid or did not become steady.
+fn final_rates(stages: &[&Stage]) -> String {
+    let invalid = stages.iter().filter(|stage| stage.rate().is_none()).count();
+    let unsteady = stages.iter().filter(|stage| stage.rate().is_some() && !stage.settled).count();
+    let notes = [(invalid, "invalid"), (unsteady, "not steady")].into_iter().filter(|(count, _)| *count > 0);
+    let rates = range(stages.iter().map(|stage| stage.rate()), rate);
+    notes.fold(rates, |text, (count, note)| format!("{text}, {count} {note}"))
+}
+
+/// Returns one row for each step of a case. Ratios are computed within a round.
+fn steps(results: &Results, case: Case) -> String {
+    let (runs, has_etcd) = (results.rounds(case), results.of(&[Part::Etcd]).next().is_some());
     let cpu = |stage: &Stage| valid(stage, stage.cpu_per_operation());
     let mut rows = Vec::new();
-    for (index, stage) in run.steps().iter().enumerate() {
-        let other = |part: Part| results.last_stage(Case { part, nodes: stage.nodes(), ..run.case });
-        let against = |part: Part| ratio(stage.rate(), other(part).and_then(Stage::rate));
-        let previous = run.steps()[..index].last();
+    for (index, nodes) in runs[0].steps().iter().map(Stage::nodes).enumerate() {
+        let stages = Vec::from_iter(runs.iter().map(|run| &run.stages[index]));
+        let each = |value: &dyn Fn(usize, &Stage) -> Option<f64>, show| {
+            range(stages.iter().enumerate().map(|(round, stage)| value(round, stage)), show)
+        };
+        let other = |part: Part, round: usize| results.last_stage(Case { part, nodes, ..case }, round);
+        let against = |part: Part, round: usize, stage: &Stage| ratio(stage.rate(), other(part, round)?.rate());
+        let previous = |round: usize| runs[round].stages[..index].last();
         let mut row = vec![
-            stage.nodes().to_string(),
-            final_rate(stage),
-            times(ratio(stage.rate(), run.stages[0].rate())),
-            percent(against(Part::Control)),
-            percent(ratio(cpu(stage), other(Part::Control).and_then(cpu))),
-            stage.groups().to_string(),
-            time(previous.and(stage.rate()).and(stage.time_to_90_percent())),
-            percent(ratio(valid(stage, stage.worst_rate()), previous.and_then(Stage::rate))),
-            analysis::failed(&stage.samples).to_string(),
+            nodes.to_string(),
+            final_rates(&stages),
+            each(&|round, stage| ratio(stage.rate(), runs[round].stages[0].rate()), times),
+            each(&|round, stage| against(Part::Control, round, stage), percent),
+            each(&|round, stage| ratio(cpu(stage), cpu(other(Part::Control, round)?)), percent),
+            each(&|_, stage| Some(stage.groups() as f64), rate),
+            each(&|round, stage| previous(round).and(stage.rate()).and(stage.time_to_90_percent()), time),
+            each(&|round, stage| ratio(valid(stage, stage.worst_rate()), previous(round)?.rate()), percent),
+            stages.iter().map(|stage| analysis::failed(&stage.samples)).sum::<u64>().to_string(),
         ];
-        row.extend(has_etcd.then(|| times(against(Part::Etcd))));
+        row.extend(has_etcd.then(|| each(&|round, stage| against(Part::Etcd, round, stage), times)));
         rows.push(row);
     }
     let columns =
         "nodes | ops/s | speed-up | rate vs. control | CPU/op vs. control | groups | ramp-up | worst 15 s | failed";
     let etcd = if has_etcd { " | rate vs. etcd" } else { "" };
-    table(&describe_growth(run), &format!("{columns}{etcd}"), rows)
+    table(&describe_growth(runs[0]), &format!("{columns}{etcd}"), rows)
 }
 
-fn read_back(run: &Run) -> String {
-    let Some(read) = run.read_back else { return String::new() };
+fn read_back(runs: &[&Run]) -> String {
+    let reads = runs.iter().filter_map(|run| run.read_back).map(|read| (read.wrong, read.keys));
+    let Some((wrong, keys)) = reads.reduce(|sum, read| (sum.0 + read.0, sum.1 + read.1)) else { return String::new() };
     format!(
-        "\nFailed requests in the whole run: {}. Keys that were wrong or unreadable afterwards: {} of {}.\n",
-        run.failed(),
-        read.wrong,
-        with_commas(read.keys as f64)
+        "\nFailed requests in all rounds: {}. Keys that were wrong or unreadable afterwards: {wrong} of {}.\n",
+        runs.iter().map(|run| run.failed()).sum::<u64>(),
+        with_commas(keys as f64)
     )
 }
 
@@ -190,11 +216,19 @@ mod tests {
     }
 
     #[test]
+    fn rounds_are_summarised_and_paired_with_their_own_control() {
+        let round = |(base, grown)| [run(Part::Direct, &[(3, base), (9, grown)]), run(Part::Control, &[(9, 3 * base)])];
+        let runs = [(1_000, 2_400), (2_000, 3_000), (1_000, 2_700)].into_iter().flat_map(round).collect();
+        let text = markdown(&Results { runs });
+        assert!(text.contains("| 9 | 2,700 (2,400–3,000) | 2.40 (1.50–2.70) | 80 % (50–90 %) |"), "{text}");
+    }
+
+    #[test]
     fn an_invalid_stage_shows_its_reason_and_no_rate() {
         let mut run = run(Part::Direct, &[(3, 1_000), (9, 2_400)]);
         run.stages[1].samples.iter_mut().for_each(|sample| sample.idle = 0.0);
         let text = markdown(&Results { runs: vec![run] });
-        assert!(text.contains("| 9 | invalid | – |") && text.contains("the host was 0 % idle"), "{text}");
+        assert!(text.contains("| 9 | –, 1 invalid | – |") && text.contains("the host was 0 % idle"), "{text}");
         assert!(!text.contains("2,400") && !text.contains("2.40") && !text.contains("240 %"), "{text}");
     }
 }
