@@ -6,12 +6,13 @@
 use crate::dead_voters::DeadVoters;
 use crate::events::Events;
 use crate::lifetime;
-use crate::member_reads;
+use crate::member_reads::{self, ZONES};
 use crate::options::{Options, Replace};
 use crate::timeline::{Mark, Timeline};
 use scatter_e2e::cluster::{Cluster, Member};
+use scatter_e2e::secure::{ENFORCED, Security};
 use scatter_sim::random::Random;
-use scatter_testbed::http::Request;
+use scatter_testbed::http::{self, Request};
 use scatter_testbed::operator::Operator;
 use scatter_testbed::ring::Ring;
 use std::collections::VecDeque;
@@ -26,10 +27,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 const RING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of dead nodes whose logs are kept and whose ports stay reserved.
 const MAX_DEAD: usize = 200;
+/// The cluster's subdirectory for certificates and tokens.
+pub(crate) const SECURITY_DIR: &str = "security";
 
 /// The running cluster, and the schedule for killing and starting its nodes.
 pub(crate) struct Fleet<'a> {
     pub cluster: Cluster,
+    pub security: Option<Security>,
     options: &'a Options,
     events: &'a Events,
     /// State of each node, in the order of `cluster.nodes`.
@@ -46,6 +50,8 @@ pub(crate) struct Fleet<'a> {
 struct NodeState {
     /// Node ID, once the node has reported it.
     id: Option<String>,
+    /// The number of its zone.
+    zone: u64,
     /// True once `/readyz` has succeeded.
     ready: bool,
     began: Instant,
@@ -102,25 +108,40 @@ impl<'a> Fleet<'a> {
         if options.slow_disks {
             cluster.slow_disks();
         }
-        cluster.start_nodes();
-        cluster.wait_ready();
         let gateway = cluster.prepare_gateway();
         if options.member_reads {
             gateway.set("client.zone", &member_reads::zone(0));
         }
-        gateway.start();
-        gateway.wait_ready();
-        // Use a short timeout for admin operations, because the nodes involved can be killed at any time.
-        cluster.start_admin_with(&[("admin.order_ms", "10000"), ("admin.survey_ms", "1000")]);
+        let admin = cluster.prepare_admin();
+        if !options.is_deployed {
+            // Use a short timeout for admin operations, because the nodes involved can be killed at any time.
+            admin.set("admin.order_ms", "10000");
+            admin.set("admin.survey_ms", "1000");
+        }
+        let security = options.is_deployed.then(|| Security::create(&cluster.dir().join(SECURITY_DIR)));
+        cluster.members().for_each(|member| secure(member, security.as_ref()));
+        cluster.start_nodes();
+        cluster.wait_ready();
+        for server in cluster.gateway.iter_mut().chain(&mut cluster.admin) {
+            server.start();
+            server.wait_ready();
+        }
         let began = Instant::now();
-        let state = |id: String| NodeState { id: Some(id), ready: true, began, ends: None, postponed: None };
-        let states: Vec<NodeState> = cluster.nodes.iter().map(|node| state(node.id())).collect();
+        let state = |(number, node): (u64, &Member)| NodeState {
+            id: Some(node.id()),
+            zone: number % ZONES,
+            ready: true,
+            began,
+            ends: None,
+            postponed: None,
+        };
+        let states: Vec<NodeState> = (0..).zip(&cluster.nodes).map(state).collect();
         states.iter().filter_map(|state| state.id.as_ref()).for_each(|id| events.record_start(id));
         for (node, state) in cluster.nodes.iter().zip(&states) {
             events.log(&format!("{} is node {}", node.name, state.id.as_deref().unwrap_or_default()));
         }
         let (arrivals, dead, counts) = (Vec::new(), VecDeque::new(), Counts::default());
-        Self { cluster, options, events, states, arrivals, dead, random, counts }
+        Self { cluster, security, options, events, states, arrivals, dead, random, counts }
     }
 
     /// Returns the gateway's HTTP address.
@@ -167,6 +188,29 @@ impl<'a> Fleet<'a> {
         self.states[index].ends = Some(Instant::now());
         self.kill_due(timeline);
         self.len() < before
+    }
+
+    /// Schedules the start of a further node.
+    pub(crate) fn add(&mut self) {
+        self.arrivals.push(Instant::now());
+    }
+
+    /// Destroys a node without a replacement.
+    pub(crate) fn retire(&mut self, id: &str) {
+        if let Some(index) = self.ids().iter().position(|node| node == id) {
+            self.remove_node(index);
+            self.arrivals.pop();
+        }
+    }
+
+    /// Returns the IDs in the order of `cluster.nodes`. An ID that is not known yet is empty.
+    pub(crate) fn ids(&self) -> Vec<String> {
+        self.states.iter().map(|state| state.id.clone().unwrap_or_default()).collect()
+    }
+
+    /// Returns the indexes of a zone's nodes, with the oldest first.
+    pub(crate) fn nodes_in(&self, zone: u64) -> Vec<usize> {
+        (0..self.len()).filter(|index| self.states[*index].zone == zone).collect()
     }
 
     /// Cancels the scheduled kills, and makes all pending node starts due immediately.
@@ -248,6 +292,7 @@ impl<'a> Fleet<'a> {
             let settings = settings(self.options);
             let settings: Vec<(&str, &str)> =
                 settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+            let zone = (0..ZONES).min_by_key(|zone| self.nodes_in(*zone).len()).unwrap_or_default();
             let index = self.cluster.push_node(&settings);
             let dir = self.cluster.dir().to_owned();
             let node = &mut self.cluster.nodes[index];
@@ -257,12 +302,13 @@ impl<'a> Fleet<'a> {
                 self.events.show(&format!("{} has no slow disk: {error}", node.name));
             }
             if self.options.member_reads {
-                member_reads::assign_zone(node, self.counts.arrivals, self.options);
+                member_reads::assign_zone(node, zone, self.options);
             }
+            secure(node, self.security.as_ref());
             node.start();
             self.events.log(&format!("{} starts", node.name));
             let ends = now + self.options.lifetimes.draw(self.options.median_lifetime, &mut self.random);
-            self.states.push(NodeState { id: None, ready: false, began: now, ends: Some(ends), postponed: None });
+            self.states.push(NodeState { id: None, zone, ready: false, began: now, ends: Some(ends), postponed: None });
             self.counts.arrivals += 1;
             timeline.mark(Mark::Start);
         }
@@ -326,6 +372,14 @@ impl<'a> Fleet<'a> {
             // A leftover log is harmless.
             let _ = std::fs::remove_file(self.cluster.dir().join(format!("{}.log", oldest.name)));
         }
+    }
+}
+
+/// Makes a server require TLS and a token, and makes this program's requests to it use both.
+pub(crate) fn secure(member: &mut Member, security: Option<&Security>) {
+    if let Some(security) = security {
+        security.configure(member, &ENFORCED);
+        http::set_default_credentials(member.http, security.operator());
     }
 }
 

@@ -71,6 +71,8 @@ const SAMPLES_PER_PROGRESS_LINE: u64 = 10;
 enum Error {
     #[error("{0}")]
     Options(&'static str),
+    #[error("the cluster was not set up: {0}")]
+    Setup(String),
     #[error("{} does not exist; build it with `make churn`, or set --programs", .0.display())]
     Program(PathBuf),
     #[error("{}: {error}", path.display())]
@@ -206,7 +208,9 @@ fn churn(
     let pinned = fleet.cluster.nodes.first().filter(|_| options.pin_first_node);
     let mut admin_ops = AdminOps::new(fleet.operator(), options, events);
     admin_ops.pinned = pinned.map(|node| node.id());
-    admin_ops.prepare();
+    if !options.is_deployed {
+        admin_ops.prepare();
+    }
     let shared = Shared::new(options, [fleet.gateway()].into_iter().chain(pinned.map(|node| node.http)).collect());
     // The replacement of dead members uses a separate `AdminOps`, because it continues after the random operations
     // stop.

@@ -5,7 +5,7 @@ use scatter_e2e::cluster::{Cluster, Member};
 use scatter_e2e::{http, wait};
 use std::net::SocketAddr;
 
-const ZONES: u64 = 3;
+pub(crate) const ZONES: u64 = 3;
 
 /// Returns the zone of the node with this number.
 pub(crate) fn zone(number: u64) -> String {

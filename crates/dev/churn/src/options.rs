@@ -156,6 +156,9 @@ pub(crate) struct Options {
     /// True if the first node stays a member of every group, and serves half of the clients.
     #[arg(skip)]
     pub pin_first_node: bool,
+    /// True if all connections use TLS and a token, and the policies alone place the groups.
+    #[arg(skip)]
+    pub is_deployed: bool,
 }
 
 /// The mechanism that replaces dead members.

@@ -1,5 +1,7 @@
 //! Runs `scatterctl` and reads its output line by line.
 
+use crate::fleet::SECURITY_DIR;
+use scatter_e2e::secure::AUTHORITY;
 use scatter_testbed::process::Process;
 use scatter_testbed::programs;
 use serde_json::Value;
@@ -16,7 +18,8 @@ pub(crate) const UNAVAILABLE: i32 = 6;
 pub(crate) const LOCK_LOST: i32 = 9;
 
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
-const RUN_TIMEOUT: Duration = Duration::from_secs(300);
+/// The restore of several GiB takes many minutes on a small host.
+const RUN_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// `Process` logs standard output and redirects standard error, so this script swaps the two.
 const SWAP_STREAMS: &str = r#"exec "$0" "$@" 3>&1 1>&2 2>&3 3>&-"#;
@@ -39,14 +42,25 @@ pub(crate) fn program() -> PathBuf {
     std::path::absolute(programs::path("scatterctl")).expect("a working directory")
 }
 
+/// Makes `command` run in the cluster's directory `dir`, and adds the arguments that reach `gateway`.
+pub(crate) fn connect(command: &mut Command, gateway: SocketAddr, dir: &Path) {
+    let security = dir.join(SECURITY_DIR);
+    command.current_dir(dir).env("XDG_STATE_HOME", dir);
+    if security.is_dir() {
+        command.env("SCATTER_AUTHORITY", security.join(AUTHORITY));
+        command.env("SCATTER_TOKEN_FILE", security.join("operator.token"));
+    }
+    command.arg(format!("--gateway={}://{gateway}", if security.is_dir() { "https" } else { "http" }));
+}
+
 impl Scatterctl {
     /// Starts the process in `dir`, and appends its errors to `scatterctl.log` there.
     pub(crate) fn start(gateway: SocketAddr, dir: &Path, arguments: &[&str]) -> Self {
         let (output, other_end) = UnixStream::pair().expect("a socket pair");
         output.set_read_timeout(Some(READ_TIMEOUT)).expect("a valid timeout");
         let mut command = Command::new("sh");
-        command.current_dir(dir).env("XDG_STATE_HOME", dir).args(["-c", SWAP_STREAMS]).arg(program());
-        command.args(["--gateway", &gateway.to_string()]).args(arguments);
+        connect(command.args(["-c", SWAP_STREAMS]).arg(program()), gateway, dir);
+        command.args(arguments);
         let (log, stderr) = (dir.join("scatterctl.log"), OwnedFd::from(other_end).into());
         let process = Process::spawn("scatterctl", command, &log, Some(stderr)).expect("the program starts");
         Self { process, output: BufReader::new(output), line: Vec::new() }

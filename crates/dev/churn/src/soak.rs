@@ -1,5 +1,7 @@
 //! `scatter-churn soak`: runs all workloads and faults on a constant amount of data, and checks that the resources of
 //! the *survivors* level off. The survivors are the first node, the gateway, the admin server and the backup follower.
+//!
+//! With `--life-cycle`, a large cluster with TLS and tokens changes its size instead.
 
 mod abandoned;
 mod backups;
@@ -9,6 +11,7 @@ mod expiry;
 mod faults;
 mod follower;
 mod idempotency;
+mod life_cycle;
 mod overload;
 mod samples;
 mod trend;
@@ -21,6 +24,7 @@ use clap::{Args, Parser, value_parser};
 use context::Context;
 use expiry::Expiry;
 use follower::Follower;
+use life_cycle::LifeCycle;
 use samples::Samples;
 use scatter_sim::random::Random;
 use std::io;
@@ -51,6 +55,20 @@ const NODE_SETTINGS: [(&str, &str); 13] = [
     ("policy.migrate", "false"),
 ];
 
+const LIFE_CYCLE_SETTINGS: [(&str, &str); 5] = [
+    // The nodes share one host.
+    ("node.memory_bytes", "1073741824"),
+    // The groups are small, and would merge.
+    ("policy.merge", "false"),
+    // These restore the defaults, which the test cluster changes.
+    ("policy.zones", "true"),
+    ("storage.cache_bytes", "0"),
+    ("storage.segment_bytes", "67108864"),
+];
+
+/// The time limit for each step of the life cycle, and for the final reads.
+const LIFE_CYCLE_PATIENCE: Duration = Duration::from_secs(1200);
+
 /// The options of `soak`.
 #[derive(Debug, Args)]
 #[command(args_override_self = true)]
@@ -70,9 +88,18 @@ pub(crate) struct SoakOptions {
     /// Mean pause between the operations of each client of single keys, transactions and watched keys.
     #[arg(long, default_value = "250ms", value_parser = parse_duration)]
     pace: Duration,
-    /// Size of the base data in MiB.
-    #[arg(long, default_value_t = 32, value_parser = value_parser!(u16).range(1..=1024))]
-    data_mib: u16,
+    /// Size of the base data in MiB [default: 32, or 5120 with --life-cycle].
+    #[arg(long, value_parser = value_parser!(u16).range(1..))]
+    data_mib: Option<u16>,
+    /// Let a cluster with TLS and tokens grow, lose a zone for --fault-every, replace a node and shrink.
+    #[arg(long, conflicts_with = "duration")]
+    life_cycle: bool,
+    /// Number of nodes before and after the life cycle. Three more run meanwhile.
+    #[arg(long, default_value_t = 12, requires = "life_cycle", value_parser = value_parser!(u8).range(3..=96))]
+    nodes: u8,
+    /// Number of groups in the life cycle.
+    #[arg(long, default_value_t = 512, requires = "life_cycle", value_parser = value_parser!(u16).range(1..=4096))]
+    groups: u16,
     /// An additional node setting, as `key=value`; may be repeated.
     #[arg(long, value_parser = parse_setting)]
     node_set: Vec<(String, String)>,
@@ -86,8 +113,9 @@ pub(crate) struct SoakOptions {
 
 impl SoakOptions {
     fn churn_options(&self) -> Options {
-        let settings = NODE_SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        Options {
+        let settings = if self.life_cycle { &LIFE_CYCLE_SETTINGS[..] } else { &NODE_SETTINGS };
+        let settings = Vec::from_iter(settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        let options = Options {
             duration: self.duration,
             absence: Duration::ZERO,
             nodes: 4,
@@ -110,6 +138,20 @@ impl SoakOptions {
             slow_disks: true,
             pin_first_node: true,
             ..Options::parse_from(["scatter-churn"])
+        };
+        if !self.life_cycle {
+            return options;
+        }
+        Options {
+            nodes: self.nodes.into(),
+            order_every: Duration::ZERO,
+            // The lost zone returns before its nodes are replaced.
+            replace_dead_after: self.fault_every * 3,
+            patience: LIFE_CYCLE_PATIENCE,
+            slow_disks: false,
+            pin_first_node: false,
+            is_deployed: true,
+            ..options
         }
     }
 }
@@ -122,6 +164,9 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
     if soak.fault_every.is_zero() || soak.fault_every > soak.duration / faults::KINDS.len() as u32 {
         return Err(Error::Options("--fault-every must be positive, and at most a fifth of --duration"));
     }
+    if soak.life_cycle && soak.groups < u16::from(soak.nodes) {
+        return Err(Error::Options("--groups must be at least --nodes, so that every node can get replicas"));
+    }
     let options = soak.churn_options();
     let events = crate::prepare(&options)?;
     scatter_testbed::run(Command::new("zstd").arg("--version")).map_err(at(Path::new("zstd")))?;
@@ -129,12 +174,17 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
     let mut random = Random::new(options.seed);
     let mut fleet = Fleet::start(&options, &events, random.fork());
     let context = Context::new(&events, [fleet.gateway(), fleet.cluster.nodes[0].http]);
+    if soak.life_cycle {
+        events.show("splitting the ring, and waiting until the groups have spread");
+        life_cycle::prepare(&fleet, soak.groups.into(), &options).map_err(Error::Setup)?;
+    }
     events.show("writing the base data");
-    let mut base_data = BaseData::load(&context, soak.data_mib.into(), random.fork());
+    let data_mib = soak.data_mib.unwrap_or(if soak.life_cycle { 5120 } else { 32 });
+    let mut base_data = BaseData::load(&context, data_mib.into(), random.fork());
     let mut expiry = Expiry::new(&context);
     let (dir, base_keys) = (fleet.cluster.dir().to_owned(), base_data.keys());
     events.show("waiting for the first restore point");
-    let follower = Follower::start(&context, &dir, soak.fault_every / 3);
+    let follower = Follower::start(&context, &dir, soak.fault_every / 3, !soak.life_cycle);
     let mut samples =
         Samples::create(&options.out, &fleet.cluster, follower.process.pid()).map_err(at(&options.out))?;
 
@@ -145,26 +195,39 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
             scope.spawn(|| samples.run(context, workloads));
             scope.spawn(|| base_data.run(shared));
             scope.spawn(|| expiry.run(shared));
-            scope.spawn(|| abandoned::run(context, shared));
-            scope.spawn(|| backups::run(context, workloads, &dir, base_keys));
             scope.spawn(|| follower.run(shared));
             for number in 0..idempotency::WRITERS {
                 scope.spawn(move || idempotency::run(context, shared, number));
             }
-            faults::run(context, &options, soak.fault_every, fleet, shared, random);
+            if soak.life_cycle {
+                LifeCycle { context, options: &options, fleet, shared, pause: soak.fault_every }.run();
+            } else {
+                scope.spawn(|| abandoned::run(context, shared));
+                scope.spawn(|| backups::run(context, workloads, &dir, base_keys));
+                faults::run(context, &options, soak.fault_every, fleet, shared, random);
+            }
         });
     });
     base_data.finish(options.patience);
     expiry.finish();
     events.show("restoring the last restore point");
-    follower.finish();
+    follower.finish(fleet.security.as_ref());
 
-    let (table, growth) = samples.judge();
-    let workloads = [base_data::CHECKED, expiry::KEYS, expiry::SESSIONS, abandoned::OPENED, idempotency::REPEATED];
-    let checks = [backups::VERIFIED, follower::RESTORED, overload::SHED, overload::REFUSED];
-    let required = [&workloads[..], &checks, &faults::KINDS.map(|(_, name)| name)].concat();
+    let (table, mut growth) = samples.judge();
+    let mut required = vec![base_data::CHECKED, expiry::KEYS, expiry::SESSIONS, idempotency::REPEATED];
+    required.push(follower::RESTORED);
+    if soak.life_cycle {
+        // The survivors' share of the data changes, so their resources need not level off.
+        growth.clear();
+        required.extend(life_cycle::STEPS.map(|(row, _)| row));
+    } else {
+        required.extend([abandoned::OPENED, backups::VERIFIED, overload::SHED, overload::REFUSED]);
+        required.extend(faults::KINDS.map(|(_, row)| row));
+    }
     let failures = [results.failures(), context.failures(&required), growth].concat();
-    let run = report::line("run", &format!("{:.0} s, {} MiB of base data", results.seconds, soak.data_mib));
+    let groups = fleet.ring().map_or(0, |ring| ring.groups.len());
+    let size = format!("{} nodes, {groups} groups, {data_mib} MiB of base data in {base_keys} keys", fleet.len());
+    let run = report::line("run", &format!("{:.0} s, {size}", results.seconds));
     let text = format!("{run}{}{}\n{table}", report::workload_rows(&results), context.rows());
     crate::conclude(&options, &mut fleet, &results, text, &failures)
 }

@@ -60,3 +60,29 @@ fn short_soak_runs_every_workload_and_samples_the_survivors() {
         );
     }
 }
+
+#[test]
+fn small_cluster_passes_its_life_cycle() {
+    if Command::new("zstd").arg("--version").output().is_err() {
+        return scatter_e2e::skip("the life cycle", "zstd is not installed");
+    }
+    let settings = [
+        "gossip.probe_period_ms=300",
+        "gossip.suspect_for_ms=1000",
+        "policy.damping_ms=1000",
+        "policy.cool_down_ms=1000",
+        "policy.operations_per_node=64",
+    ];
+    let run = Command::new(env!("CARGO_BIN_EXE_scatter-churn"))
+        .args(["soak", "--life-cycle", "--nodes", "3", "--groups", "8", "--data-mib", "1", "--fault-every", "2s"])
+        .args(settings.iter().flat_map(|setting| ["--node-set", setting]))
+        .arg("--programs")
+        .arg(programs::path("scatter-node").parent().expect("a parent directory"))
+        .arg("--out")
+        .arg(std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("life-cycle"))
+        .output()
+        .expect("the program starts");
+    let output = String::from_utf8_lossy(&run.stdout).into_owned() + &String::from_utf8_lossy(&run.stderr);
+    // The run fails if any workload or step is missing.
+    assert!(run.status.success() && output.contains(" s, 3 nodes, "), "{}: {output}", run.status);
+}

@@ -272,11 +272,18 @@ pub fn get_with_retries(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
 /// Reads all keys and values, which must be text. Retries each page until it succeeds.
 #[must_use]
 pub fn scan_with_retries(from: SocketAddr) -> BTreeMap<String, String> {
+    scan_and_map(from, |value| value)
+}
+
+/// Like [`scan_with_retries`], but keeps only the result of `map` for each value.
+pub fn scan_and_map<T>(from: SocketAddr, map: impl Fn(String) -> T) -> BTreeMap<String, T> {
     let (mut pairs, mut path) = (BTreeMap::new(), "/v1/kv?prefix=".to_owned());
     loop {
         let read = || http::get(from, &path).ok().filter(|reply| reply.status == 200);
         let page = wait::until(&format!("a scan through {from}"), read).json();
-        pairs.extend(page["keys"].as_array().into_iter().flatten().map(|row| (text(&row["key"]), text(&row["value"]))));
+        pairs.extend(
+            page["keys"].as_array().into_iter().flatten().map(|row| (text(&row["key"]), map(text(&row["value"])))),
+        );
         let Some(cursor) = page["cursor"].as_str() else { return pairs };
         path = format!("/v1/kv?prefix=&cursor={cursor}");
     }

@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, Member};
 use crate::http::{self, Credentials};
 use scatter_auth::{starter, token};
+pub use scatter_tls::issue::AUTHORITY;
 use scatter_tls::issue::{self, Authority};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -63,7 +64,7 @@ impl Security {
         for (setting, name) in [
             ("tls.certificate", certificate.as_str()),
             ("tls.key", &key),
-            ("tls.authority", issue::AUTHORITY),
+            ("tls.authority", AUTHORITY),
             ("tls.revoked", issue::REVOKED),
             ("auth.file", starter::FILE),
         ] {
@@ -79,8 +80,7 @@ impl Security {
     /// If a file is missing or invalid.
     #[must_use]
     pub fn operator(&self) -> Credentials {
-        let tls =
-            scatter_tls::client::config(Some(&self.path(issue::AUTHORITY)), None).expect("valid root certificates");
+        let tls = scatter_tls::client::config(Some(&self.path(AUTHORITY)), None).expect("valid root certificates");
         Credentials { tls: Some(Arc::new(tls)), header: Some(self.read("operator.header").trim().to_owned()) }
     }
 

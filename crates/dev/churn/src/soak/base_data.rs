@@ -17,6 +17,7 @@ const LARGE_VALUE_BYTES: usize = 256 << 10;
 const KEYS_PER_MIB: usize = 1 + ((1 << 20) - LARGE_VALUE_BYTES) / VALUE_BYTES;
 /// Each value is a slice of one random text, and starts before this offset.
 const MAX_OFFSET: usize = 1 << 20;
+const LOADERS: usize = 16;
 const PERIOD: Duration = Duration::from_millis(125);
 
 pub(super) struct BaseData<'a> {
@@ -58,13 +59,17 @@ impl<'a> BaseData<'a> {
     /// If the cluster stays unavailable.
     pub(super) fn load(context: &'a Context<'a>, mib: usize, mut random: Random) -> Self {
         let text: Vec<u8> = (0..MAX_OFFSET + LARGE_VALUE_BYTES).map(|_| b'a' + random.below(26) as u8).collect();
-        let write = |key| {
-            let offset = random.index(MAX_OFFSET);
+        let offsets = Vec::from_iter((0..mib * KEYS_PER_MIB).map(|key| (key, random.index(MAX_OFFSET))));
+        let write = |&(key, offset): &(usize, usize)| {
             let reply = put_with_retries(context.gateway(), &format!("{PREFIX}{key}"), value(&text, key, offset));
             // An earlier attempt may still take effect.
             Key { version: reply.version(), offset, pending: Some(offset) }
         };
-        let keys = (0..mib * KEYS_PER_MIB).map(write).collect();
+        let keys = std::thread::scope(|scope| {
+            let shares = offsets.chunks(offsets.len().div_ceil(LOADERS));
+            let loaders = Vec::from_iter(shares.map(|it| scope.spawn(move || Vec::from_iter(it.iter().map(write)))));
+            loaders.into_iter().flat_map(|loader| loader.join().expect("the cluster is available")).collect()
+        });
         Self { context, connection: Connection::new(context.gateway()), random, text, keys }
     }
 

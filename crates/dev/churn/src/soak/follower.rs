@@ -4,12 +4,15 @@
 use super::context::{Context, every};
 use super::expiry;
 use crate::client::Shared;
+use crate::fleet;
 use crate::scatterctl::{self, Scatterctl};
 use crate::txn::retry;
-use scatter_e2e::cluster::{Cluster, put_with_retries, scan_with_retries};
+use scatter_e2e::cluster::{Cluster, put_with_retries, scan_and_map};
+use scatter_e2e::secure::Security;
 use scatter_e2e::wait;
 use scatter_testbed::process::Process;
 use std::fs::{self, DirEntry};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -22,6 +25,7 @@ const RETENTION: [&str; 2] = ["--full-every=220s", "--keep-for=1m"];
 const MAX_POINT_AGE: Duration = Duration::from_secs(180);
 /// A chain must be gone this long after its last file was written.
 const MAX_CHAIN_AGE: Duration = Duration::from_secs(600);
+const MAX_FIRST_BACKUP: Duration = Duration::from_secs(600);
 const PERIOD: Duration = Duration::from_secs(2);
 /// A restore point with this key has all writes of the run.
 const LAST_KEY: &str = "last/write";
@@ -29,20 +33,24 @@ const LAST_KEY: &str = "last/write";
 pub(super) struct Follower<'a> {
     context: &'a Context<'a>,
     dir: &'a Path,
+    deletes_chains: bool,
     pub process: Process,
 }
 
 impl<'a> Follower<'a> {
-    /// Starts the follower in `dir`, with `interval` between its restore points.
+    /// Starts the follower in `dir`, with `interval` between its restore points. If `deletes_chains`, it also
+    /// takes frequent full backups.
     ///
     /// # Panics
     /// If the first restore point is not stored in time.
-    pub(super) fn start(context: &'a Context<'a>, dir: &'a Path, interval: Duration) -> Self {
+    pub(super) fn start(context: &'a Context<'a>, dir: &'a Path, interval: Duration, deletes_chains: bool) -> Self {
         let mut command = std::process::Command::new(scatterctl::program());
-        command.current_dir(dir).args(["--gateway", &context.gateway().to_string(), "backup", "follow", TARGET]);
-        command.args(RETENTION).arg(format!("--every={}s", interval.clamp(PERIOD, MAX_POINT_AGE / 6).as_secs()));
-        let follower = Self { context, dir, process: Process::start("follower", command, &dir.join("follower.log")) };
-        wait::until_true("the follower has a restore point", || follower.last_point().is_some());
+        scatterctl::connect(&mut command, context.gateway(), dir);
+        command.args(["backup", "follow", TARGET]).args(RETENTION.iter().filter(|_| deletes_chains));
+        command.arg(format!("--every={}s", interval.clamp(PERIOD, MAX_POINT_AGE / 6).as_secs()));
+        let process = Process::start("follower", command, &dir.join("follower.log"));
+        let follower = Self { context, dir, deletes_chains, process };
+        wait::within(MAX_FIRST_BACKUP, || follower.last_point()).expect("the follower has a restore point");
         follower
     }
 
@@ -58,7 +66,8 @@ impl<'a> Follower<'a> {
                 advanced = Instant::now();
             }
             let age = |chain: DirEntry| chain.metadata().ok()?.modified().ok()?.elapsed().ok();
-            if !has_old_chain && entries(&self.dir.join(TARGET)).filter_map(age).any(|age| age > MAX_CHAIN_AGE) {
+            let is_overdue = entries(&self.dir.join(TARGET)).filter_map(age).any(|age| age > MAX_CHAIN_AGE);
+            if self.deletes_chains && !has_old_chain && is_overdue {
                 self.context.violation(format!("a chain remains {MAX_CHAIN_AGE:?} after its end"));
                 has_old_chain = true;
             }
@@ -75,9 +84,9 @@ impl<'a> Follower<'a> {
     }
 
     /// Stops the follower and checks its chains. All workloads must have finished.
-    pub(super) fn finish(mut self) {
+    pub(super) fn finish(mut self, security: Option<&Security>) {
         // The test cluster panics at a timeout, which must not cost the run its report.
-        match std::thread::scope(|scope| scope.spawn(|| self.restore()).join()) {
+        match std::thread::scope(|scope| scope.spawn(|| self.restore(security)).join()) {
             Ok(Ok(keys)) => self.context.add(RESTORED, keys as u64),
             Ok(Err(error)) => self.context.violation(format!("the continuous backup is unusable: {error}")),
             Err(_) => self.context.violation("the check of the continuous backup panicked".to_owned()),
@@ -90,7 +99,7 @@ impl<'a> Follower<'a> {
 
     /// Compares the last restore point with the cluster, whose data the workloads have checked. Returns the number of
     /// keys.
-    fn restore(&mut self) -> io::Result<usize> {
+    fn restore(&mut self, security: Option<&Security>) -> io::Result<usize> {
         if let Some(status) = self.process.exit_status() {
             return Err(io::Error::other(format!("the follower has ended with {status}; see follower.log")));
         }
@@ -100,10 +109,13 @@ impl<'a> Follower<'a> {
         retry(Instant::now() + MAX_POINT_AGE, || Scatterctl::json(gateway, dir, &probe).map(drop))?;
         self.process.kill()?;
         Scatterctl::json(gateway, dir, &["backup", "verify", TARGET])?;
-        let mut copy = Cluster::start(1);
-        let destination = copy.start_gateway();
+        let mut copy = Cluster::prepare(1, &[]);
+        let destination = copy.prepare_gateway().http;
+        copy.members().for_each(|member| fleet::secure(member, security));
+        copy.start_all();
         Scatterctl::json(destination, dir, &["restore", TARGET, "--at", "latest"])?;
-        let [original, restored] = [gateway, destination].map(scan_with_retries);
+        let hasher = RandomState::new();
+        let [original, restored] = [gateway, destination].map(|it| scan_and_map(it, |value| hasher.hash_one(value)));
         // A restore restarts the TTLs.
         let mut keys = original.keys().chain(restored.keys()).filter(|key| !key.starts_with(expiry::PREFIX));
         match keys.find(|key| original.get(*key) != restored.get(*key)) {
