@@ -952,8 +952,8 @@ bugs! {
     MergeDiscardsDemoted => "merge-discards-demoted",
     /// A drain removes a live voter without a replacement, because a dead voter counts as a surplus.
     DeadVoterReplacesDrained => "dead-voter-replaces-drained",
-    /// Quick retries of a rejected repair use up the budget of other groups' repairs.
-    RetriesSpendReserve => "retries-spend-reserve",
+    /// A rejected repair waits as long as any other rejected action.
+    RejectedRepairIdles => "rejected-repair-idles",
     /// A demotion of several voters waits because one of them is a witness of a range transfer.
     WitnessBlocksDemotion => "witness-blocks-demotion",
     /// The policies decide about a group whose newest members the leader has not applied.

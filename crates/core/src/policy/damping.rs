@@ -3,6 +3,7 @@
 use super::POLL_INTERVAL;
 use super::facts::Side;
 use super::settings::Settings;
+use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::NodeId;
@@ -182,16 +183,12 @@ impl Damping {
         let limit = if outcome == Outcome::Rejected {
             // The receiver is usually free soon. Lasting rejections back off, or they would use up the node's budget.
             self.rejections = self.rejections.saturating_add(1);
-            POLL_INTERVAL.saturating_mul(2_u32.saturating_pow(self.rejections - 1))
+            let delay = POLL_INTERVAL.saturating_mul(2_u32.saturating_pow(self.rejections - 1));
+            delay.or_bug(Bug::RejectedRepairIdles, || settings.retry)
         } else {
             settings.replace_dead_after / 4
         };
         self.repair_at = self.retry_at.min(now.after(settings.retry.min(limit)));
-    }
-
-    /// Cancels the quick retry of a rejected repair.
-    pub(super) fn defer_repair(&mut self, settings: &Settings, now: Instant) {
-        self.repair_at = self.retry_at.min(now.after(settings.retry));
     }
 
     /// Records that a demotion has failed after `elapsed`. The pause before the next one leaves time for a repair.

@@ -301,14 +301,7 @@ impl Runner {
                 Purpose::Demotion if outcome != Outcome::Done => {
                     led.memory.demotion_failed(now.since(led.started_at), &self.agreed, now);
                 }
-                _ => {
-                    led.memory.ended(outcome, &self.agreed, now, &mut self.rng);
-                    // Quick retries leave the reserved half of the budget to the repairs of other groups.
-                    let may_hurry = self.budget.allows(&self.agreed, now, false);
-                    if outcome == Outcome::Rejected && !may_hurry.or_bug(Bug::RetriesSpendReserve, || true) {
-                        led.memory.defer_repair(&self.agreed, now);
-                    }
-                }
+                _ => led.memory.ended(outcome, &self.agreed, now, &mut self.rng),
             }
         }
     }

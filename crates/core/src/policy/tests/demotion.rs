@@ -193,12 +193,12 @@ fn a_repair_interrupts_the_return_of_a_replaced_member() {
 }
 
 #[test]
-fn quick_retries_leave_half_of_the_budget() {
+fn a_rejected_repair_is_retried_at_once_and_then_backs_off() {
     let mut leader = Leader::new();
+    // Other repairs have used some of the budget.
     for outcome in [Outcome::Done, Outcome::Done, Outcome::Rejected, Outcome::Rejected] {
         assert_eq!(leader.poll("VVVVX.", None), "+6");
         leader.end(outcome);
     }
-    (0..4).for_each(|_| assert_eq!(leader.poll("VVVVX.", None), ""));
-    assert!((0..6).any(|_| leader.poll("VVVVX.", None) == "+6"));
+    assert_eq!([leader.poll("VVVVX.", None), leader.poll("VVVVX.", None)], ["", "+6"]);
 }
