@@ -22,7 +22,8 @@
 //! # }
 //! ```
 //!
-//! To resume in another process, store [`Event::cursor`] with [`Cursor::encode_in_full`], and pass it to [`Start::After`].
+//! To resume in another process, store [`Event::cursor`] with [`Cursor::encode_in_full`], and pass it to
+//! [`Start::After`].
 
 mod driver;
 mod hub;
