@@ -1,6 +1,8 @@
 //! Rolling upgrade and rollback between the last release and this checkout. `SCATTER_RELEASED` names the directory of
 //! the released executables.
 
+mod follower;
+
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::cuts::{Cut, expect_status};
 use scatter_e2e::http::{Reply, Request};
