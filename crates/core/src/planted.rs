@@ -176,6 +176,8 @@ bugs! {
     LoadPrecedesHost => "load-precedes-host",
     /// A node stops because a copy of its cluster has seen a boot that the node lacks.
     CopyAccusesOriginal => "copy-accuses-original",
+    /// The delayed handshake of a process that has since restarted counts as evidence of a rollback.
+    DelayedHelloJudged => "delayed-hello-judged",
     /// The promise of a restored node counts like any other.
     RestoredPromiseCounts => "restored-promise-counts",
     /// A witness that returns after the rolled-back node has served joins the cluster's new history.

@@ -7,6 +7,7 @@ mod codecs;
 mod copies;
 mod counting;
 mod degraded_elections;
+mod delayed_hello;
 mod full_disks;
 mod full_queue;
 mod golden;

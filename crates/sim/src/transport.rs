@@ -37,8 +37,6 @@ pub enum Packet {
         hello: Hello,
         /// The epoch of the sender's process.
         epoch: u64,
-        /// The epoch of the receiving host when the hello was sent.
-        to_epoch: u64,
     },
     /// The reply that accepts a hello.
     Welcome {
@@ -226,7 +224,7 @@ impl World {
             }
         }
         let hello = process.node.hello(Some(to));
-        self.send(host, target, Packet::Hello { hello, epoch, to_epoch: self.hosts[target].epoch }, false);
+        self.send(host, target, Packet::Hello { hello, epoch }, false);
     }
 
     /// Requests the identity of the node at `address`.
@@ -262,7 +260,7 @@ impl World {
             return Ok(());
         }
         match *packet {
-            Packet::Hello { hello, epoch, to_epoch } => self.on_hello(from, to, &hello, epoch, to_epoch),
+            Packet::Hello { hello, epoch } => self.on_hello(from, to, &hello, epoch),
             Packet::Welcome { hello, wanted, epoch, to_epoch } => {
                 self.on_welcome(from, to, &hello, wanted, epoch, to_epoch)
             }
@@ -340,7 +338,7 @@ impl World {
         }
     }
 
-    fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, from_epoch: u64, to_epoch: u64) -> CheckResult {
+    fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, from_epoch: u64) -> CheckResult {
         let epoch = self.hosts[to].epoch;
         let mut effects = Effects::default();
         // This host detects a rollback of the sender's disk by comparing the hello with its record of the sender's last
@@ -351,7 +349,7 @@ impl World {
         let had_seen =
             process.node.has_seen(hello.from) && seen.is_some_and(|nonce| !self.nemesis.is_rolled_back(nonce));
         // A connection cannot outlive both of its processes, although a simulated packet can.
-        let is_older = |seen: &Seen| (!seen.is_live || to_epoch != epoch) && seen.record.boot > hello.boot;
+        let is_older = |seen: &Seen| !seen.is_live && seen.record.boot > hello.boot;
         let is_orphan = self.hosts[from].epoch != from_epoch
             && self.hello_of(to, Some(hello.from)).is_some_and(|own| own.seen().is_some_and(is_older));
         let received = if is_orphan {

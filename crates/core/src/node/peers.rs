@@ -2,7 +2,7 @@
 
 use super::Node;
 use super::standing::{Answer, Conflict};
-use crate::durable::{NodeRecord, PeerRecord, Write};
+use crate::durable::{MAX_NONCES, NodeRecord, PeerRecord, Write};
 use crate::effects::Effects;
 use crate::input::ApplyReport;
 use crate::lineage::{Account, Hold, Seen, Standing, Verdict};
@@ -11,9 +11,6 @@ use crate::planted::{Bug, OrBug};
 use crate::time::Now;
 use crate::types::NodeId;
 use std::collections::BTreeSet;
-
-/// The number of a peer's previous boots whose delayed handshakes are recognised.
-const MAX_DELAYED_BOOTS: usize = 4;
 
 impl Node {
     /// Returns this node's handshake message for `to`.
@@ -89,7 +86,8 @@ impl Node {
         }
         // The handshake of a process that has since restarted shows no rollback. A restored disk boots with a new
         // nonce.
-        if self.witness.met.get(&hello.from).is_some_and(|earlier| earlier.contains(&hello.nonce)) {
+        let is_delayed = self.witness.met.get(&hello.from).is_some_and(|earlier| earlier.contains(&hello.nonce));
+        if is_delayed.or_bug(Bug::DelayedHelloJudged, || false) {
             return Err(HelloError::Inactive);
         }
         self.check_histories(hello, effects)?;
@@ -225,7 +223,7 @@ impl Node {
         self.witness.lineage.sight(node, nonce, progress.position, address.clone());
         self.witness.lineage.former.retain(|former| former != address);
         self.witness.set_restored(node, progress.is_restored);
-        self.witness.met.insert(node, hello.earlier.iter().take(MAX_DELAYED_BOOTS).copied().collect());
+        self.witness.met.insert(node, hello.earlier.iter().take(MAX_NONCES).copied().collect());
         if self.replicas.is_empty() {
             self.witness.lineage.address.clone_from(&self.bootstrap.origin.address);
         }

@@ -79,7 +79,7 @@ pub(super) struct Witness {
     callers: BTreeSet<String>,
     /// True if the stored evidence has a hold.
     is_hold_stored: bool,
-    /// The peers to which this process has been connected, each with the nonces of the boots just before the known one.
+    /// The peers to which this process has been connected, each with the nonces of the boots before the known one.
     pub(super) met: BTreeMap<NodeId, Vec<u64>>,
     /// The local groups that have had a leader in this boot.
     served: BTreeSet<GroupId>,
