@@ -40,7 +40,7 @@ def page(nonce: str) -> str:
     text = re.sub(r"@([a-z]+\.(?:css|js))@\n", lambda part: (SOURCES / part[1]).read_text(), text)
     lines = (line.lstrip() for line in text.rstrip("\n").split("\n"))
     text = "\n".join(line for line in lines if not re.fullmatch(r"|// .*|/\*.*\*/", line))
-    text = text.replace("{\n", "{").replace(";\n", ";").replace(",\n", ",").replace("(\n", "(")
+    text = re.sub(r"([{(\[;,])\n", r"\1", text)
     return text.replace("@NONCE@", nonce)
 
 

@@ -34,7 +34,8 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
     // Strip comment lines and needless whitespace to reduce the page size.
     let is_comment = |line: &str| line.starts_with("// ") || (line.starts_with("/*") && line.ends_with("*/"));
     let lines = document.lines().map(str::trim_start).filter(|line| !line.is_empty() && !is_comment(line));
-    lines.collect::<Vec<_>>().join("\n").replace("{\n", "{").replace(";\n", ";").replace(",\n", ",").replace("(\n", "(")
+    let page = lines.collect::<Vec<_>>().join("\n");
+    ["{", "(", "[", ";", ","].iter().fold(page, |page, end| page.replace(&format!("{end}\n"), end))
 });
 
 /// The security headers of every response.

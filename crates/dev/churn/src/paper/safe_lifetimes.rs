@@ -65,8 +65,8 @@ mod tests {
     fn a_safe_lifetime_has_one_loss_per_year() {
         // Six nodes form 20 triples, and each triple fails 3 * rate^3 * repair^2 times per second if no
         // copy follows the wait.
-        let seconds = std::f64::consts::LN_2 * (20.0 * 3.0 * 0.25 * YEAR_SECONDS).cbrt();
-        assert_eq!(safe_minutes(5, 0.5), (seconds / 60.0).ceil() as u32);
+        let seconds = std::f64::consts::LN_2 * (20.0 * 3.0 * 0.64 * YEAR_SECONDS).cbrt();
+        assert_eq!(safe_minutes(5, 0.8), (seconds / 60.0).ceil() as u32);
     }
 
     #[test]
