@@ -61,7 +61,7 @@ fn a_backup_follower_keeps_its_chain_through_an_upgrade() {
     // A backup omits the keys of sessions, and a restore restarts the TTLs.
     let lasting_keys = |server| {
         let mut keys = scan_with_retries(server);
-        keys.retain(|key, _| key != "lock" && key != "window");
+        keys.retain(|key, _| key != "lock" && !key.starts_with("consul-sessions/") && key != "window");
         keys
     };
     for version in [RELEASED, CURRENT] {
