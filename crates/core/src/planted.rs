@@ -928,6 +928,8 @@ bugs! {
     DemotedDiscarded => "demoted-discarded",
     /// A replaced member is removed at once, although its node may only be restarting.
     RestartNotAwaited => "restart-not-awaited",
+    /// A repair removes a restarting voter, because another voter has not reported its settings yet.
+    UnknownSettingsDiscard => "unknown-settings-discard",
     /// A member that returns after its replacement does not get its vote back.
     ReturnedStaysLearner => "returned-stays-learner",
     /// A rejected membership change also removes the learners that existed before it.

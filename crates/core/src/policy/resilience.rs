@@ -128,7 +128,7 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
     let spare = (roster.size() + added.len()).saturating_sub(kept);
     // So is a voter that may return, once its replacement votes.
     let usual_sizes = demotion_floor(situation.settings)..=situation.settings.target_size;
-    if roster.demotes && roster.is_managed && usual_sizes.contains(&roster.target) {
+    if roster.demotes && roster.may_be_managed && usual_sizes.contains(&roster.target) {
         nodes.retain(|node| !learners::may_return(situation, *node));
     }
     nodes.truncate(spare);

@@ -84,6 +84,8 @@ pub(super) struct Roster<'a> {
     pub(super) demotes: bool,
     /// True if all live voters are known to have the resilience policy on.
     pub(super) is_managed: bool,
+    /// True if no live voter is known to have the resilience policy off. A restarted voter reports its settings late.
+    pub(super) may_be_managed: bool,
     /// The number of voters that the group should have. It keeps as many as any live voter may want.
     pub(super) target: usize,
     /// True if a voter is lost or failing, or the group is below its target size.
@@ -101,6 +103,8 @@ impl<'a> Roster<'a> {
         let Situation { own, settings, now, .. } = *situation;
         let live = || voters.iter().filter(|voter| voter.is_alive()).filter_map(|voter| voter.hint);
         let is_managed = live().all(|hint| hint.settings.is_some_and(|shared| shared.resilience));
+        let may_be_managed = live().all(|hint| hint.settings.is_none_or(|shared| shared.resilience));
+        let may_be_managed = may_be_managed.or_bug(Bug::UnknownSettingsDiscard, || is_managed);
         let target = live().map(|hint| kept_voters(hint, voters.len())).fold(settings.target_size, usize::max);
         let lacks_voter = voters.len() < target
             || voters.iter().any(|voter| matches!(voter.state, VoterState::Lost { .. }) || voter.is_failing());
@@ -110,7 +114,7 @@ impl<'a> Roster<'a> {
         let repair_need = if is_late || voters.len() == 1 { Need::Urgent } else { Need::Repair };
         let learners = learners.into_iter().map(|member| member.node).collect();
         let demotes = settings.demotes && situation.group.replication.may_demote;
-        Self { voters, learners, demotes, is_managed, target, lacks_voter, repair_need }
+        Self { voters, learners, demotes, is_managed, may_be_managed, target, lacks_voter, repair_need }
     }
 
     pub(super) fn size(&self) -> usize {

@@ -102,6 +102,14 @@ fn a_replaced_member_has_the_damping_time_to_return() {
     }
 }
 
+#[test]
+fn a_replaced_member_may_return_while_the_settings_of_a_voter_are_unknown() {
+    let mut fixture = Fixture::short_lived(5, "VVVVX.");
+    fixture.node(5).health = Health::Dead { since: Instant(LATER.0 - 2_000_000_000) };
+    fixture.node(2).settings = None;
+    assert_eq!(fixture.at_once(1), "+6");
+}
+
 /// Returns a group in which the nodes from 6 on have joined later.
 pub(super) fn with_replacements(nodes: &str) -> Fixture {
     let mut fixture = Fixture::short_lived(5, nodes);
