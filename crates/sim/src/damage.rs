@@ -35,8 +35,9 @@ pub struct Damage {
     pub(crate) is_active: bool,
     /// The shape of each group when a block was last damaged.
     shapes: BTreeMap<GroupId, last_copy::Shape>,
-    /// The slot through which each damaged replica had truncated its log when it detected the damage.
-    truncated_at_detection: BTreeMap<(NodeId, GroupId), Slot>,
+    /// The slot through which each damaged replica had truncated its log when it detected the damage, or had to
+    /// truncate it after a later crash.
+    excused_truncations: BTreeMap<(NodeId, GroupId), Slot>,
     /// True if the run has ended with a loss that the nodes could not prevent.
     pub(crate) has_excused_loss: bool,
 }
@@ -49,7 +50,7 @@ impl Damage {
             rebuilds: 0,
             is_active: false,
             shapes: BTreeMap::new(),
-            truncated_at_detection: BTreeMap::new(),
+            excused_truncations: BTreeMap::new(),
             has_excused_loss: false,
         }
     }

@@ -320,3 +320,10 @@ fn a_node_with_only_a_leftover_replica_is_ready() {
     });
     assert!(is_reached, "no seed completes the scenario");
 }
+
+#[test]
+fn a_crash_that_truncates_a_damaged_log_is_an_excused_loss() {
+    catch_panics();
+    let report = run(9_329_014, Some(Profile::Damage), false);
+    assert_eq!((report.failure, report.has_excused_loss), (None, true));
+}

@@ -88,7 +88,7 @@ impl World {
     /// Records how far a host has truncated the logs of its newly quarantined replicas. The record outlasts restarts.
     pub(crate) fn note_damaged_logs(&mut self, host: usize) {
         let Host { process: Some(process), disk, .. } = &self.hosts[host] else { return };
-        let (own, records) = (process.node.id(), &mut self.damage.truncated_at_detection);
+        let (own, records) = (process.node.id(), &mut self.damage.excused_truncations);
         let is_damaged = |group: GroupId| process.applier.is_quarantined(group) || process.applier.is_damaged(group);
         records.retain(|(node, group), _| *node != own || is_damaged(*group));
         for group in process.detections.quarantined_at.keys().filter(|group| is_damaged(**group)) {
@@ -100,6 +100,18 @@ impl World {
                 });
                 slots.chain(disk.log.replicas.get(group).map(|log| log.truncated)).max().unwrap_or_default()
             });
+        }
+    }
+
+    /// Excuses the truncation of a damaged replica's log if a crash has left the store ahead of the log. The entries
+    /// after the log's decided slot may then be missing or superseded, so the node cannot send them.
+    pub(crate) fn note_stores_ahead(&mut self, host: usize, own: NodeId, flushed: &BTreeMap<GroupId, Slot>) {
+        for (group, log) in &self.hosts[host].disk.log.replicas {
+            if let Some(excused) = self.damage.excused_truncations.get_mut(&(own, *group))
+                && let Some(applied) = flushed.get(group).filter(|applied| **applied > log.hard.decided)
+            {
+                *excused = (*excused).max(*applied);
+            }
         }
     }
 
@@ -117,11 +129,11 @@ impl World {
                 before.range_version != now.range_version || before.intact.iter().any(|node| !now.voters.contains(node))
             });
         }
-        // An intact voter is no good copy if it needs entries that no damaged voter has. A truncation after the
-        // detection is no excuse, unless a fault has destroyed a copy that could have sent a snapshot.
+        // An intact voter is no good copy if it needs entries that no damaged voter has. A voluntary truncation
+        // after the detection is no excuse, unless a fault has destroyed a copy that could have sent a snapshot.
         let truncated = damaged().filter_map(|node| {
             let slot = self.hosts[self.directory[node]].disk.log.replicas.get(&group)?.truncated;
-            let excused = self.damage.truncated_at_detection.get(&(*node, group)).filter(|_| !has_lost_good_disk);
+            let excused = self.damage.excused_truncations.get(&(*node, group)).filter(|_| !has_lost_good_disk);
             Some(excused.map_or(slot, |excused| slot.min(*excused)))
         });
         let truncated = truncated.min().unwrap_or_default();

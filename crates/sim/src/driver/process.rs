@@ -73,6 +73,7 @@ impl World {
         node.load_lineage(self.hosts[host].disk.lineage.clone(), self.hosts[host].disk.log.position);
         node.seek_far_links(self.plan.far_links);
         self.check_recovered(host, &flushed, &effects)?;
+        self.note_stores_ahead(host, node.id(), &flushed);
         let stalled_on_start_until = self.stalled_on_start_until(host);
         let target = &mut self.hosts[host];
         let known = target.disk.log.replicas.iter();
