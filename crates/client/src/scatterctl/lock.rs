@@ -28,6 +28,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::pin::pin;
 use std::time::Duration;
 use supervised::Supervised;
+use supervisor::TICK;
 use terminal::TerminalSettings;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -304,8 +305,11 @@ impl Holder<'_> {
             terminal.restore();
         }
         match code? {
-            Some(code) if is_interrupted && code == signals::exit_code(libc::SIGINT) => {
-                Ok(Outcome::Interrupted(libc::SIGINT))
+            Some(code) if code == signals::exit_code(libc::SIGINT) => {
+                // Ctrl-C reaches this process and the command together, but the runtime can report the exit first. It
+                // reports a caught signal before it fires a timer.
+                let is_interrupted = is_interrupted || timeout(TICK, signals.next()).await == Ok(libc::SIGINT);
+                Ok(if is_interrupted { Outcome::Interrupted(libc::SIGINT) } else { Outcome::Exited(code) })
             }
             Some(code) => Ok(Outcome::Exited(code)),
             None => {

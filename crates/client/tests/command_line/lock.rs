@@ -48,6 +48,7 @@ async fn command_gets_the_token_and_decides_the_exit_code() {
     for (command, code, printed) in [
         (&["sh", "-c", echo][..], 42, format!("7 k {ID}\n").as_str()),
         (&["sh", "-c", "kill $$"], 143, ""),
+        (&["sh", "-c", "exit 130"], 130, ""),
         (&["/no/such/program"], 127, ""),
         (&["/"], 126, ""),
     ] {
