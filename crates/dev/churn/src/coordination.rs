@@ -32,7 +32,7 @@ impl<'a> Coordination<'a> {
     pub(crate) fn prepare(options: &'a Options, gateway: SocketAddr, dir: &Path) -> Self {
         Self {
             options,
-            watches: (options.watchers > 0).then(|| Watches::new(gateway, dir, options.watchers)),
+            watches: (options.watchers > 0).then(|| Watches::new(gateway, dir, options)),
             locks: (options.lock_holders > 0).then(|| Locks::prepare(gateway, dir)),
         }
     }

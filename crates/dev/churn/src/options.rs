@@ -159,6 +159,9 @@ pub(crate) struct Options {
     /// True if all connections use TLS and a token, and the policies alone place the groups.
     #[arg(skip)]
     pub is_deployed: bool,
+    /// If set, watchers follow the first of this many segments instead of the whole ring.
+    #[arg(skip)]
+    pub watch_segments: Option<u32>,
 }
 
 /// The mechanism that replaces dead members.

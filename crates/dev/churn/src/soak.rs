@@ -69,6 +69,9 @@ const LIFE_CYCLE_SETTINGS: [(&str, &str); 5] = [
 /// The time limit for each step of the life cycle, and for the final reads.
 const LIFE_CYCLE_PATIENCE: Duration = Duration::from_secs(1200);
 
+/// The number of groups that a watcher spans in the life cycle. The whole ring would exceed the limit of a watch.
+const WATCHED_GROUPS: u16 = 8;
+
 /// The options of `soak`.
 #[derive(Debug, Args)]
 #[command(args_override_self = true)]
@@ -151,6 +154,7 @@ impl SoakOptions {
             slow_disks: false,
             pin_first_node: false,
             is_deployed: true,
+            watch_segments: Some(u32::from(self.groups / WATCHED_GROUPS).max(2)),
             ..options
         }
     }

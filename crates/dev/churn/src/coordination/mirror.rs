@@ -26,6 +26,8 @@ struct KeyState {
 #[derive(Default)]
 pub(super) struct Mirror {
     pub prefix: &'static str,
+    /// If set, the watch covers this segment, and the mirror skips the keys without its prefix.
+    pub segment: Option<String>,
     pub cursor: Option<String>,
     pub results: WatchResults,
     /// The time of the first `live` after the last `reset`. Each put that is sent later must have its own event.
@@ -36,6 +38,10 @@ pub(super) struct Mirror {
 impl Mirror {
     pub(super) fn new(prefix: &'static str) -> Self {
         Self { prefix, ..Self::default() }
+    }
+
+    pub(super) fn of_segment(prefix: &'static str, segment: String) -> Self {
+        Self { segment: Some(segment), ..Self::new(prefix) }
     }
 
     /// Applies a line of `scatterctl watch -o json`.
@@ -55,6 +61,9 @@ impl Mirror {
     }
 
     fn change(&mut self, row: &Value) {
+        if self.segment.is_some() && key_and_version(row).is_some_and(|(key, _)| !key.starts_with(self.prefix)) {
+            return;
+        }
         self.results.changes += 1;
         let Some((key, version)) = key_and_version(row).filter(|(key, _)| key.starts_with(self.prefix)) else {
             return self.violation(&format!("unexpected change {row}"));

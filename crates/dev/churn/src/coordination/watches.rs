@@ -3,8 +3,11 @@
 use super::list;
 use super::mirror::{Mirror, Put};
 use super::results::WatchResults;
+use crate::options::Options;
 use crate::scatterctl::{Output, Scatterctl, UNAVAILABLE};
 use crate::txn::{lock, retry};
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::Scan;
 use scatter_sim::random::Random;
 use scatter_testbed::http::{Connection, Request};
 use std::net::SocketAddr;
@@ -15,9 +18,11 @@ use std::time::{Duration, Instant};
 
 /// The watchers alternate between the whole ring and one partition.
 const WATCHER_PREFIXES: [&str; 2] = ["watched", "watched/"];
+/// The keys that a watcher of a segment checks.
+const SPREAD_PREFIX: &str = "watched-";
 /// Each prefix has one writer. Keys without a slash are spread over the ring.
 pub(super) const WRITER_PREFIXES: [&str; 3] = ["watched-a", "watched-b", "watched/"];
-const KEYS_PER_WRITER: u64 = 12;
+const KEYS_PER_WRITER: usize = 12;
 const DELETE_PERMILLE: u32 = 250;
 /// The lowest mean pause between the requests of a writer.
 const MIN_PACE: Duration = Duration::from_millis(30);
@@ -29,18 +34,31 @@ pub(super) struct Watches {
     gateway: SocketAddr,
     dir: PathBuf,
     mirrors: Vec<Mutex<Mirror>>,
+    /// The part of the ring that has the keys without a slash.
+    segment: Scan,
 }
 
 impl Watches {
-    pub(super) fn new(gateway: SocketAddr, dir: &Path, watchers: usize) -> Self {
-        let mirrors = WATCHER_PREFIXES.into_iter().cycle().take(watchers).map(Mirror::new).map(Mutex::new).collect();
-        Self { gateway, dir: dir.to_owned(), mirrors }
+    pub(super) fn new(gateway: SocketAddr, dir: &Path, options: &Options) -> Self {
+        let mirror = |prefix: &'static str| match options.watch_segments {
+            Some(count) if !prefix.contains('/') => Mirror::of_segment(SPREAD_PREFIX, format!("0/{count}")),
+            _ => Mirror::new(prefix),
+        };
+        let mirrors = WATCHER_PREFIXES.into_iter().cycle().take(options.watchers).map(mirror).map(Mutex::new).collect();
+        let segment = Scan::segment(0, options.watch_segments.unwrap_or(1)).expect("at least one segment");
+        Self { gateway, dir: dir.to_owned(), mirrors, segment }
+    }
+
+    fn keys(&self, prefix: &str) -> Vec<String> {
+        let is_in_segment = |key: &String| Key::new(key.clone()).is_ok_and(|key| self.segment.contains(&key));
+        let names = (0_u64..).map(|number| format!("{prefix}{number}"));
+        names.filter(|key| prefix.contains('/') || is_in_segment(key)).take(KEYS_PER_WRITER).collect()
     }
 
     pub(super) fn run_writer(&self, prefix: &str, pace: Duration, mut random: Random, is_over: impl Fn() -> bool) {
-        let mut connection = Connection::new(self.gateway);
+        let (mut connection, keys) = (Connection::new(self.gateway), self.keys(prefix));
         while !is_over() {
-            let key = format!("{prefix}{}", random.below(KEYS_PER_WRITER));
+            let key = &keys[random.index(keys.len())];
             let is_delete = random.permille(DELETE_PERMILLE);
             let (method, value) =
                 if is_delete { ("DELETE", String::new()) } else { ("PUT", random.next().to_string()) };
@@ -48,7 +66,7 @@ impl Watches {
             let reply = connection.call(Request::new(method, &format!("/v1/kv/{key}")).with_body(value.as_bytes()));
             if let Ok((status @ (200 | 201), Some(version))) = reply.map(|reply| (reply.status, reply.version())) {
                 let put = Put { value, created: status == 201 };
-                self.mirrors.iter().for_each(|mirror| lock(mirror).acknowledge(&key, version, &put, sent));
+                self.mirrors.iter().for_each(|mirror| lock(mirror).acknowledge(key, version, &put, sent));
             }
             std::thread::sleep(Duration::from_millis(random.below(2 * pace.max(MIN_PACE).as_millis() as u64)));
         }
@@ -78,7 +96,8 @@ impl Watches {
     fn start_watcher(&self, mirror: &mut Mirror) -> Scatterctl {
         mirror.results.resumptions += u64::from(mirror.cursor.is_some());
         let start = mirror.cursor.as_ref().map_or_else(|| "--from=state".into(), |cursor| format!("--cursor={cursor}"));
-        Scatterctl::start(self.gateway, &self.dir, &["watch", "--prefix", mirror.prefix, &start, "-o", "json"])
+        let (flag, range) = mirror.segment.as_deref().map_or(("--prefix", mirror.prefix), |it| ("--segment", it));
+        Scatterctl::start(self.gateway, &self.dir, &["watch", flag, range, &start, "-o", "json"])
     }
 
     pub(super) fn violations(&self) -> Vec<String> {
