@@ -113,7 +113,10 @@ impl<'a> Fleet<'a> {
             gateway.set("client.zone", &member_reads::zone(0));
         }
         let admin = cluster.prepare_admin();
-        if !options.is_deployed {
+        if options.is_deployed {
+            // This restores the default, which the test cluster changes.
+            admin.set("admin.keep_ms", "1000");
+        } else {
             // Use a short timeout for admin operations, because the nodes involved can be killed at any time.
             admin.set("admin.order_ms", "10000");
             admin.set("admin.survey_ms", "1000");
