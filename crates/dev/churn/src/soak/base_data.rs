@@ -3,9 +3,10 @@
 use super::context::{Context, every};
 use crate::client::Shared;
 use crate::txn::retry;
-use scatter_e2e::cluster::put_with_retries;
+use scatter_e2e::wait;
 use scatter_sim::random::Random;
 use scatter_testbed::http::{Connection, Request};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 pub(super) const CHECKED: &str = "base values checked";
@@ -17,7 +18,9 @@ const LARGE_VALUE_BYTES: usize = 256 << 10;
 const KEYS_PER_MIB: usize = 1 + ((1 << 20) - LARGE_VALUE_BYTES) / VALUE_BYTES;
 /// Each value is a slice of one random text, and starts before this offset.
 const MAX_OFFSET: usize = 1 << 20;
-const LOADERS: usize = 16;
+/// The number of connections that write all keys at the start, and read them at the end.
+const CONNECTIONS: usize = 16;
+const MAX_WRITE_TIME: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_millis(125);
 
 pub(super) struct BaseData<'a> {
@@ -52,6 +55,37 @@ fn value(text: &[u8], key: usize, offset: usize) -> &[u8] {
     &text[offset..][..if key.is_multiple_of(KEYS_PER_MIB) { LARGE_VALUE_BYTES } else { VALUE_BYTES }]
 }
 
+/// Calls `visit` with each key and its number, in parallel. A connection's share of the keys ends at its first error.
+fn for_each_key<E: Send>(
+    gateway: SocketAddr,
+    keys: &mut [Key],
+    visit: impl Fn(&mut Connection, usize, &mut Key) -> Result<(), E> + Sync,
+) -> Result<(), E> {
+    let (share, visit) = (keys.len().div_ceil(CONNECTIONS), &visit);
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(keys.chunks_mut(share).enumerate().map(|(index, keys)| {
+            scope.spawn(move || {
+                let mut connection = Connection::new(gateway);
+                (index * share..).zip(keys).try_for_each(|(number, key)| visit(&mut connection, number, key))
+            })
+        }));
+        threads.into_iter().try_for_each(|thread| thread.join().expect("the thread does not panic"))
+    })
+}
+
+/// Reads and checks a key. Returns `None` if the read failed.
+fn check(context: &Context<'_>, connection: &mut Connection, text: &[u8], number: usize, key: &mut Key) -> Option<()> {
+    let path = format!("/v1/kv/{PREFIX}{number}");
+    let reply = context.call(connection, Request::new("GET", &path), &[200, 404])?;
+    let (known, read) = (key.version, reply.version());
+    match key.after_read(read, |offset| reply.body == value(text, number, offset)) {
+        Some(state) => *key = state,
+        None => context.violation(format!("{path} is wrong at version {read:?}; the last was {known:?}")),
+    }
+    context.count(CHECKED);
+    Some(())
+}
+
 impl<'a> BaseData<'a> {
     /// Writes `mib` MiB of values.
     ///
@@ -59,17 +93,15 @@ impl<'a> BaseData<'a> {
     /// If the cluster stays unavailable.
     pub(super) fn load(context: &'a Context<'a>, mib: usize, mut random: Random) -> Self {
         let text: Vec<u8> = (0..MAX_OFFSET + LARGE_VALUE_BYTES).map(|_| b'a' + random.below(26) as u8).collect();
-        let offsets = Vec::from_iter((0..mib * KEYS_PER_MIB).map(|key| (key, random.index(MAX_OFFSET))));
-        let write = |&(key, offset): &(usize, usize)| {
-            let reply = put_with_retries(context.gateway(), &format!("{PREFIX}{key}"), value(&text, key, offset));
-            // An earlier attempt may still take effect.
-            Key { version: reply.version(), offset, pending: Some(offset) }
-        };
-        let keys = std::thread::scope(|scope| {
-            let shares = offsets.chunks(offsets.len().div_ceil(LOADERS));
-            let loaders = Vec::from_iter(shares.map(|it| scope.spawn(move || Vec::from_iter(it.iter().map(write)))));
-            loaders.into_iter().flat_map(|loader| loader.join().expect("the cluster is available")).collect()
+        let offsets = (0..mib * KEYS_PER_MIB).map(|_| random.index(MAX_OFFSET));
+        // A write stays pending after it has succeeded, because an earlier attempt may still take effect.
+        let mut keys = Vec::from_iter(offsets.map(|offset| Key { version: None, offset, pending: Some(offset) }));
+        let written = for_each_key(context.gateway(), &mut keys, |connection, number, key| {
+            let (path, value) = (format!("/v1/kv/{PREFIX}{number}"), value(&text, number, key.offset));
+            let put = || context.call(connection, Request::new("PUT", &path).with_body(value), &[200, 201]);
+            wait::within(MAX_WRITE_TIME, put).map(|reply| key.version = reply.version()).ok_or(path)
         });
+        written.expect("the cluster is available");
         Self { context, connection: Connection::new(context.gateway()), random, text, keys }
     }
 
@@ -80,23 +112,10 @@ impl<'a> BaseData<'a> {
     pub(super) fn run(&mut self, shared: &Shared) {
         every(PERIOD, shared, |_| {
             let key = self.random.index(self.keys.len());
-            if self.check(key).is_some() {
+            if check(self.context, &mut self.connection, &self.text, key, &mut self.keys[key]).is_some() {
                 self.overwrite(key);
             }
         });
-    }
-
-    /// Reads and checks a key. Returns `None` if the read failed.
-    fn check(&mut self, key: usize) -> Option<()> {
-        let path = format!("/v1/kv/{PREFIX}{key}");
-        let reply = self.context.call(&mut self.connection, Request::new("GET", &path), &[200, 404])?;
-        let (known, read) = (self.keys[key].version, reply.version());
-        match self.keys[key].after_read(read, |offset| reply.body == value(&self.text, key, offset)) {
-            Some(state) => self.keys[key] = state,
-            None => self.context.violation(format!("{path} is wrong at version {read:?}; the last was {known:?}")),
-        }
-        self.context.count(CHECKED);
-        Some(())
     }
 
     fn overwrite(&mut self, key: usize) {
@@ -115,7 +134,10 @@ impl<'a> BaseData<'a> {
     /// Checks every key once more.
     pub(super) fn finish(mut self, patience: Duration) {
         let deadline = Instant::now() + patience;
-        if let Err(key) = (0..self.keys.len()).try_for_each(|key| retry(deadline, || self.check(key).ok_or(key))) {
+        let checked = for_each_key(self.context.gateway(), &mut self.keys, |connection, number, key| {
+            retry(deadline, || check(self.context, connection, &self.text, number, key).ok_or(number))
+        });
+        if let Err(key) = checked {
             self.context.violation(format!("{PREFIX}{key} is unreadable"));
         }
     }
