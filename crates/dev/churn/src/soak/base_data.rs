@@ -19,7 +19,7 @@ const KEYS_PER_MIB: usize = 1 + ((1 << 20) - LARGE_VALUE_BYTES) / VALUE_BYTES;
 /// Each value is a slice of one random text, and starts before this offset.
 const MAX_OFFSET: usize = 1 << 20;
 /// The number of connections that write all keys at the start, and read them at the end.
-const CONNECTIONS: usize = 16;
+const CONNECTIONS: usize = 64;
 const MAX_WRITE_TIME: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_millis(125);
 
