@@ -212,8 +212,9 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
             }
         });
     });
-    base_data.finish(options.patience);
+    // The expiry has deadlines, and the base data can take minutes to read.
     expiry.finish();
+    base_data.finish(options.patience);
     events.show("restoring the last restore point");
     follower.finish(fleet.security.as_ref());
 

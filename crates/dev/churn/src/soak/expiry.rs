@@ -64,6 +64,8 @@ impl<'a> Expiry<'a> {
 
     /// Waits until the remaining keys have expired.
     pub(super) fn finish(mut self) {
+        // The server may have closed the idle connection during the other workloads' final checks.
+        self.connection = Connection::new(self.context.gateway());
         while !self.keys.is_empty() {
             std::thread::sleep(PERIOD);
             self.read_due();
