@@ -16,11 +16,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The watchers alternate between the whole ring and one partition.
+/// The watchers alternate between the whole ring, or its first segment, and one partition.
 const WATCHER_PREFIXES: [&str; 2] = ["watched", "watched/"];
 /// The keys that a watcher of a segment checks.
 const SPREAD_PREFIX: &str = "watched-";
-/// Each prefix has one writer. Keys without a slash are spread over the ring.
+/// Each prefix has one writer. Keys without a slash are spread over the ring, or over the watched segment.
 pub(super) const WRITER_PREFIXES: [&str; 3] = ["watched-a", "watched-b", "watched/"];
 const KEYS_PER_WRITER: usize = 12;
 const DELETE_PERMILLE: u32 = 250;
@@ -49,6 +49,7 @@ impl Watches {
         Self { gateway, dir: dir.to_owned(), mirrors, segment }
     }
 
+    /// Returns the keys of the writer of `prefix`.
     fn keys(&self, prefix: &str) -> Vec<String> {
         let is_in_segment = |key: &String| Key::new(key.clone()).is_ok_and(|key| self.segment.contains(&key));
         let names = (0_u64..).map(|number| format!("{prefix}{number}"));
