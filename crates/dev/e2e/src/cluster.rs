@@ -9,9 +9,11 @@ use scatter_testbed::sites::Site;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// Default settings of test nodes. Small log segments keep the tests from spending their time on zero-filling files.
@@ -272,15 +274,27 @@ pub fn get_with_retries(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
 /// Reads all keys and values, which must be text. Retries each page until it succeeds.
 #[must_use]
 pub fn scan_with_retries(from: SocketAddr) -> BTreeMap<String, String> {
-    scan_and_map(from, |value| value)
+    scan_and_map(from, wait::TIMEOUT, |value| value)
 }
 
-/// Like [`scan_with_retries`], but keeps only the result of `map` for each value.
-pub fn scan_and_map<T>(from: SocketAddr, map: impl Fn(String) -> T) -> BTreeMap<String, T> {
+/// Like [`scan_with_retries`], but keeps only the result of `map` for each value. `timeout` applies to each page.
+///
+/// # Panics
+/// If a page times out.
+pub fn scan_and_map<T>(from: SocketAddr, timeout: Duration, map: impl Fn(String) -> T) -> BTreeMap<String, T> {
     let (mut pairs, mut path) = (BTreeMap::new(), "/v1/kv?prefix=".to_owned());
     loop {
-        let read = || http::get(from, &path).ok().filter(|reply| reply.status == 200);
-        let page = wait::until(&format!("a scan through {from}"), read).json();
+        let mut first_failure = true;
+        let read = || {
+            let page = http::get(from, &path).map_err(io::Error::from).and_then(|reply| reply.document("the page"));
+            if let Err(error) = &page
+                && std::mem::take(&mut first_failure)
+            {
+                eprintln!("the scan through {from} retries after {} keys: {error}", pairs.len());
+            }
+            page.ok()
+        };
+        let page = wait::within(timeout, read).unwrap_or_else(|| panic!("the scan through {from} timed out"));
         pairs.extend(
             page["keys"].as_array().into_iter().flatten().map(|row| (text(&row["key"]), map(text(&row["value"])))),
         );

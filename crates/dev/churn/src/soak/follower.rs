@@ -26,6 +26,8 @@ const MAX_POINT_AGE: Duration = Duration::from_secs(180);
 /// A chain must be gone this long after its last file was written.
 const MAX_CHAIN_AGE: Duration = Duration::from_secs(600);
 const MAX_FIRST_BACKUP: Duration = Duration::from_secs(600);
+/// Both clusters and the compactions that follow a restore share the host during the comparison.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
 const PERIOD: Duration = Duration::from_secs(2);
 /// A restore point with this key has all writes of the run.
 const LAST_KEY: &str = "last/write";
@@ -115,7 +117,8 @@ impl<'a> Follower<'a> {
         copy.start_all();
         Scatterctl::json(destination, dir, &["restore", TARGET, "--at", "latest"])?;
         let hasher = RandomState::new();
-        let [original, restored] = [gateway, destination].map(|it| scan_and_map(it, |value| hasher.hash_one(value)));
+        let scan = |from| scan_and_map(from, PAGE_TIMEOUT, |value| hasher.hash_one(value));
+        let [original, restored] = [gateway, destination].map(scan);
         // A restore restarts the TTLs.
         let mut keys = original.keys().chain(restored.keys()).filter(|key| !key.starts_with(expiry::PREFIX));
         match keys.find(|key| original.get(*key) != restored.get(*key)) {
