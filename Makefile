@@ -161,9 +161,11 @@ churn: deps ## Kills and replaces real nodes under load for two minutes; ARGS="-
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec "$(TARGET)/debug/scatter-churn" --out "$(TARGET)/churn" $(ARGS)
 
+# The harness is optimised here, because it shares the CPUs with the cluster.
 soak: deps ## Runs the release programs for an hour with faults; checks histories and that resource use levels off
 	@$(BUILD) --release $(SHIPPED)
-	@$(BUILD) -p scatter-churn -p scatter-unify
+	@$(BUILD) -p scatter-churn -p scatter-unify \
+	    $(foreach crate,churn testbed e2e,--config profile.dev.package.scatter-$(crate).opt-level=1)
 	@exec "$(TARGET)/debug/scatter-churn" soak --programs "$(TARGET)/release" --out "$(TARGET)/soak" $(ARGS)
 
 upgrade-test: deps ## Upgrades a cluster of the last release under load, with kills, and checks the histories
