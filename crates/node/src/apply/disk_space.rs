@@ -115,3 +115,13 @@ impl Worker {
         self.compacting = thread.ok().map(|thread| Compaction { begun: Instant::now(), thread, repeats });
     }
 }
+
+/// RocksDB aborts the process if a thread still uses it during the exit, so a test waits for its compaction.
+#[cfg(test)]
+impl Drop for Compaction {
+    fn drop(&mut self) {
+        while !self.thread.is_finished() {
+            std::thread::yield_now();
+        }
+    }
+}
