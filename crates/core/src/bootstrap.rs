@@ -20,6 +20,7 @@ use crate::durable::{Binding, Write};
 use crate::effects::{ApplierTask, Effects, Outgoing};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::{Hello, PeerMessage};
+use crate::network::Channel;
 use crate::node::{AfterSync, Node};
 use crate::paxos::quorum::majority_of;
 use crate::planted::{Bug, OrBug};
@@ -369,7 +370,9 @@ impl Node {
             return;
         }
         let listen_until = *self.bootstrap.listen_until.get_or_insert(now.instant.after(origin.listen_for));
-        if self.bootstrap.objection().is_some() || now.instant < listen_until {
+        if self.bootstrap.objection().is_some()
+            || now.instant < listen_until.after(self.network.round_trips.handshake_time())
+        {
             return;
         }
         let Some(mut founders) = self.bootstrap.all_living(now.instant) else { return };
@@ -403,7 +406,7 @@ impl Node {
                 effects.messages.push(Outgoing {
                     to: *node,
                     address: Some(address.clone()),
-                    bulk: false,
+                    channel: Channel::Control,
                     message: PeerMessage::Bind { binding: binding.clone() },
                 });
             }
@@ -437,7 +440,12 @@ impl Node {
     pub(crate) fn send_bound(&mut self, to: NodeId, effects: &mut Effects) {
         let Some(binding) = self.record.binding.clone() else { return };
         let address = binding.founders.iter().find(|(node, _)| *node == to).map(|(_, address)| address.clone());
-        effects.messages.push(Outgoing { to, address, bulk: false, message: PeerMessage::Bound { binding } });
+        effects.messages.push(Outgoing {
+            to,
+            address,
+            channel: Channel::Control,
+            message: PeerMessage::Bound { binding },
+        });
     }
 
     pub(crate) fn on_bound(&mut self, from: NodeId, binding: &Binding, effects: &mut Effects) {

@@ -14,7 +14,7 @@ pub enum ReadMode {
     Quorum,
 }
 
-/// The protocol's settings.
+/// The protocol's settings. A timeout that waits for a peer is a lower bound ([`crate::network`]).
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The lease length. After a follower grants a lease to its leader, the follower refuses to promise any other
@@ -53,6 +53,11 @@ pub struct Config {
     pub message_bytes: usize,
     /// The limit on unacknowledged bytes per member.
     pub peer_window_bytes: usize,
+    /// The limit on a member's unacknowledged bytes on the connection that also carries heartbeats. Beyond it, the
+    /// entries use [`crate::network::Channel::Data`].
+    pub control_window_bytes: usize,
+    /// A leader sends no further large entries to a node while this many bytes are queued for that node.
+    pub send_queue_bytes: usize,
     /// The limit on reads that wait at one replica.
     pub queue_reads: usize,
     /// The size of the node's cache of applied entries, in bytes. The node sends entries from this cache to lagging
@@ -120,6 +125,8 @@ impl Default for Config {
             queue_bytes: 64 << 20,
             message_bytes: 4 << 20,
             peer_window_bytes: 16 << 20,
+            control_window_bytes: 16 << 10,
+            send_queue_bytes: 8 << 20,
             queue_reads: 65_536,
             log_memory_bytes: 16 << 20,
             log_retain_slots: 10_000,

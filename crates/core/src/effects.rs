@@ -8,6 +8,7 @@ use crate::durable::Write;
 use crate::entry::Entry;
 use crate::group::GroupState;
 use crate::message::PeerMessage;
+use crate::network::Channel;
 use crate::time::LogTime;
 use crate::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
 use bytes::Bytes;
@@ -19,8 +20,8 @@ pub struct Outgoing {
     pub to: NodeId,
     /// The recipient's last known peer address.
     pub address: Option<String>,
-    /// True for a large message that must not delay heartbeats.
-    pub bulk: bool,
+    /// The connection to use.
+    pub channel: Channel,
     /// The payload.
     pub message: PeerMessage,
 }

@@ -30,6 +30,7 @@ use crate::config::{Config, ReadMode};
 use crate::durable::NodeRecord;
 use crate::effects::{Effects, Outgoing};
 use crate::message::PeerMessage;
+use crate::network::Channel;
 use crate::node::Node;
 use crate::paxos::leader::{Activity, Leader, Leading, Peer};
 use crate::planted::{self, Bug, OrBug};
@@ -406,7 +407,7 @@ impl Heartbeats {
                     }
                 }
                 let (interval, lease_nanos) = match cx.config.read_mode {
-                    ReadMode::Lease => (cx.config.heartbeat, nanos(cx.config.lease)),
+                    ReadMode::Lease => (cx.config.heartbeat, nanos(cx.lease_for(node))),
                     ReadMode::Quorum => (cx.group_heartbeat(), 0),
                 };
                 given.heartbeat_at = now.after(interval);
@@ -470,7 +471,7 @@ impl Heartbeats {
 }
 
 fn send_to_peer(effects: &mut Effects, to: NodeId, message: PeerMessage) {
-    effects.messages.push(Outgoing { to, address: None, bulk: false, message });
+    effects.messages.push(Outgoing { to, address: None, channel: Channel::Control, message });
 }
 
 impl Replica {

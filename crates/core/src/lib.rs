@@ -66,6 +66,7 @@ pub mod heartbeats;
 pub mod input;
 pub mod lineage;
 pub mod message;
+pub mod network;
 pub mod node;
 pub mod ops;
 pub mod paxos;

@@ -24,6 +24,7 @@ use crate::effects::{Effects, Refused, Reply};
 use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
 use crate::input::{ApplyReport, Input};
+use crate::network::{Network, RoundTrips, Traffic};
 use crate::ops::Pending;
 use crate::ops::neighbour_probes::Probing;
 use crate::paxos::catch_up::CopySpace;
@@ -157,6 +158,7 @@ pub struct Node {
     pub(crate) cluster_level: FeatureLevel,
     /// The nodes that gossip reports as degraded. The size of its node table bounds this set.
     degraded: BTreeSet<NodeId>,
+    pub(crate) network: Network,
     pub(crate) touched: BTreeSet<GroupId>,
     /// The replicas to create once the current replica has finished handling its input. Each is paired with a peer that
     /// can supply the new replica's state.
@@ -232,6 +234,17 @@ impl Node {
     /// Sets the [degraded](crate::degradation) nodes, which may include this node. Reads avoid them.
     pub fn note_degraded(&mut self, nodes: BTreeSet<NodeId>) {
         self.degraded = nodes;
+    }
+
+    /// Sets the round trips that the timeouts follow.
+    pub fn note_round_trips(&mut self, round_trips: RoundTrips) {
+        self.network.round_trips = round_trips;
+    }
+
+    /// Reports the traffic with all connected peers. Call this shortly before each [`Input::Tick`], and while entries
+    /// are being sent.
+    pub fn note_traffic(&mut self, now: Instant, peers: BTreeMap<NodeId, Traffic>) {
+        self.network.note_traffic(now, peers, &self.config);
     }
 
     /// Sets the disk space that incoming snapshots may use. Call this periodically, and before each
@@ -520,6 +533,7 @@ impl Node {
             lease_on_disk: self.lease_on_disk,
             cluster_level: self.cluster_level,
             degraded: &self.degraded,
+            network: &mut self.network,
             restored: &self.witness.restored,
             local_replicas: &self.replicas,
             tombstones: &self.tombstones,

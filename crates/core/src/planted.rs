@@ -964,6 +964,28 @@ bugs! {
     UnappliedMembersIgnored => "unapplied-members-ignored",
     /// A copy's window grows although its chunks could delay a heartbeat beyond the election timeout.
     WindowDelaysHeartbeats => "window-delays-heartbeats",
+    /// Timeouts do not grow with the round trip.
+    TimeoutsIgnoreDistance => "timeouts-ignore-distance",
+    /// The timeouts for near peers follow the round trip to the most distant one.
+    FarthestPeerSetsTimeouts => "farthest-peer-sets-timeouts",
+    /// A lease is shorter than the round trip that renews it.
+    LeaseIgnoresDistance => "lease-ignores-distance",
+    /// Only a whole message counts as a sign of life.
+    BytesNoSignOfLife => "bytes-no-sign-of-life",
+    /// Heartbeats and reads wait behind large entries on one connection.
+    EntriesBlockHeartbeats => "entries-block-heartbeats",
+    /// A heartbeat that overtakes large entries makes the follower request them again.
+    HeartbeatRevealsGap => "heartbeat-reveals-gap",
+    /// A leader does not notice that its last large entry was lost.
+    LostDataUnnoticed => "lost-data-unnoticed",
+    /// A leader steps down although its undecided entry is still being sent.
+    QueuedEntryTimesOut => "queued-entry-times-out",
+    /// A leader keeps queueing entries for a link that cannot carry them.
+    SendQueueUnbounded => "send-queue-unbounded",
+    /// A candidate gives up while a large promise is arriving.
+    ArrivingPromiseAbandoned => "arriving-promise-abandoned",
+    /// A snapshot's receiver repeats its request while the chunk is arriving.
+    ArrivingChunkRequestedAgain => "arriving-chunk-requested-again",
 }
 
 scatter_protocol::bug_switch!();

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use scatter_core::codec::DecodeError;
 use scatter_core::degradation::Detector;
 use scatter_core::group::Descriptor;
+use scatter_core::network::RoundTrips;
 use scatter_core::policy::Usage;
 use scatter_core::rng::Rng;
 use scatter_core::time::Instant;
@@ -169,6 +170,11 @@ impl Gossip {
             self.swim.announce(now, Identity::placeholder(node, address));
         }
         self.drain_swim(now);
+    }
+
+    /// Sets the round trips that the probe and suspicion timeouts follow.
+    pub fn note_round_trips(&mut self, round_trips: RoundTrips) {
+        self.swim.round_trips = round_trips;
     }
 
     /// Runs the timers that are due. Call this at or soon after [`Gossip::next_deadline`]. Extra calls are harmless.

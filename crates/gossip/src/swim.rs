@@ -6,6 +6,7 @@ use crate::wire::{MAX_SWIM_BYTES, Rejected};
 use bytes::{Buf, BufMut, Bytes};
 use foca::{Config, Foca, Header, Member, Message, NoCustomBroadcast, Notification, Timer};
 use scatter_core::codec::DecodeError;
+use scatter_core::network::RoundTrips;
 use scatter_core::rng::Rng;
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
@@ -206,6 +207,8 @@ pub(crate) struct Swim {
     timers: BTreeMap<(Instant, u64), Timer<Identity>>,
     next_timer: u64,
     settings: Settings,
+    /// The round trips that the probe and suspicion timeouts follow.
+    pub(crate) round_trips: RoundTrips,
     /// The cluster size for which `foca` is currently configured.
     scaled_for: usize,
     /// The identity and SWIM incarnation of each suspect, and the time when the suspicion was first seen.
@@ -242,6 +245,7 @@ impl Swim {
             timers: BTreeMap::new(),
             next_timer: 0,
             settings,
+            round_trips: RoundTrips::default(),
             scaled_for: 1,
             suspected: Vec::new(),
         }
@@ -434,9 +438,21 @@ impl Swim {
         std::mem::take(&mut self.sink.dead)
     }
 
-    /// Schedules the timers that `foca` requested.
+    /// Schedules the timers that `foca` requested, each extended by the distance of the node that it waits for.
     fn arm(&mut self, now: Instant) {
+        let probe_timeout = self.sink.timers.iter().find_map(|(after, timer)| match timer {
+            Timer::SendIndirectProbe { probed_id, .. } => Some(self.round_trips.timeout(probed_id.node, *after)),
+            _ => None,
+        });
         for (after, timer) in self.sink.timers.drain(..) {
+            let after = match &timer {
+                Timer::SendIndirectProbe { probed_id: id, .. } | Timer::ChangeSuspectToDown { member_id: id, .. } => {
+                    self.round_trips.timeout(id.node, after)
+                }
+                // The next probe ends this one, which needs time for its indirect probes too.
+                Timer::ProbeRandomMember(_) => after.max(2 * probe_timeout.unwrap_or_default()),
+                _ => after,
+            };
             self.next_timer += 1;
             self.timers.insert((now.after(after), self.next_timer), timer);
         }
@@ -471,6 +487,25 @@ mod tests {
         assert_eq!(swim.suspects(late), [(named(2), 0)]);
         swim.apply(late, vec![member_of(named(2), 1, false)]);
         assert_eq!(swim.suspects(late), []);
+    }
+
+    #[test]
+    fn only_a_distant_peer_gets_more_time_before_it_is_down() {
+        let (probe_period, probe_timeout) = (Duration::from_millis(300), Duration::from_millis(100));
+        let settings = Settings { probe_period, probe_timeout, suspect_for: probe_period, ..Settings::default() };
+        let down_after_ms = |distant: u64| {
+            let mut swim = Swim::new(named(1), &settings, 7);
+            let trip = |node| (NodeId(node), Duration::from_millis(if node == distant { 300 } else { 1 }));
+            swim.round_trips = RoundTrips::new([2, 3].map(trip), Duration::ZERO);
+            swim.apply(Instant(0), vec![member_of(named(2), 0, false)]);
+            (0..10_000).find(|millis| {
+                swim.run(Instant(0).after(Duration::from_millis(*millis)));
+                swim.active() == 0
+            })
+        };
+        // The first probe starts after one period. The probe and the suspicion follow.
+        assert_eq!(down_after_ms(3), Some(300 + 300 + 300));
+        assert_eq!(down_after_ms(2), Some(300 + 1_400 + 900));
     }
 
     fn identity() -> impl Strategy<Value = Identity> {

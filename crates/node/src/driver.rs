@@ -19,6 +19,7 @@ mod load;
 mod log_writes;
 mod longest_iteration;
 mod maintenance;
+mod network;
 mod peers;
 mod prefetch;
 mod reads;
@@ -157,6 +158,7 @@ pub struct Driver {
     /// The groups that were added, were removed or changed leader in this iteration.
     changed: BTreeSet<GroupId>,
     peers: BTreeMap<NodeId, Identity>,
+    network: network::NetworkReports,
     dials: peers::Dials,
     /// The node that last answered at the address of each founder and seed.
     seed_nodes: BTreeMap<String, NodeId>,
@@ -257,6 +259,7 @@ impl Driver {
             attached: BTreeSet::new(),
             changed: BTreeSet::new(),
             peers: BTreeMap::new(),
+            network: network::NetworkReports::default(),
             dials: peers::Dials::default(),
             leadership: BTreeMap::new(),
             leader_changes: 0,
@@ -356,6 +359,7 @@ async fn serve(shared: &SharedDriver) -> ExitReason {
                 driver.on_event(event);
             }
             let now = crate::clock::instant();
+            driver.report_network(now);
             if driver.node.deadline().is_some_and(|at| at <= now) {
                 driver.step(Input::Tick);
             }

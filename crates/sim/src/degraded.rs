@@ -6,7 +6,7 @@ pub use hosts::Delays;
 
 use crate::history::Time;
 use crate::invariants::{CheckResult, require};
-use crate::plan::SECOND;
+use crate::plan::{MILLISECOND, SECOND};
 use crate::world::World;
 use hosts::Cause;
 use scatter_core::degradation::PROBATION;
@@ -19,6 +19,9 @@ const EVICTION_BOUND: Time = 30 * SECOND;
 /// The time within which leaderships must be evenly spread, once no host is degraded.
 const BALANCE_BOUND: Time = 60 * SECOND;
 
+/// The extra one-way delay of a distant host.
+const DISTANCE: Time = 40 * MILLISECOND;
+
 impl World {
     /// Plays one story about slow hosts.
     pub(crate) fn run_degraded(&mut self) -> CheckResult {
@@ -29,7 +32,7 @@ impl World {
         match story {
             0 | 1 => self.slow_down_all(cause)?,
             2 => {
-                self.network.move_away(victim);
+                self.network.set_distance(victim, DISTANCE);
                 self.keep(EVICTION_BOUND, "distance degrades no host", |world| world.degraded_hosts().is_empty())?;
             }
             3 => self.overload_leader()?,

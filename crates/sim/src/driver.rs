@@ -64,6 +64,7 @@ impl World {
     /// Returns the first invariant violation.
     pub fn run_loop(&mut self, host: usize) -> CheckResult {
         let clocks = self.hosts[host].clock.now(self.now);
+        self.report_traffic(host);
         let keeps_text = self.trace.keeps_text();
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         if process.loop_stalled_until > self.now {

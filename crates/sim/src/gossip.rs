@@ -10,6 +10,7 @@ use scatter_core::entry::DiskSpace;
 use scatter_core::group::Link;
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
+use scatter_core::network::Channel;
 use scatter_core::policy::NodeHint;
 use scatter_core::ring::routing::RoutingTable;
 use scatter_core::types::{GroupId, NodeId};
@@ -105,6 +106,7 @@ impl World {
             gossip.meet(clock, *node, address);
         }
         process.gossip = Some(gossip);
+        self.report_round_trips(host);
         true
     }
 
@@ -164,6 +166,7 @@ impl World {
         let epoch = self.hosts[host].epoch;
         let next = self.now + SECOND / 2 + self.random.below(SECOND);
         self.at(next, Event::Neighbours(host, epoch));
+        self.report_round_trips(host);
         let level = self.update_common_level();
         if let Some(process) = &mut self.hosts[host].process {
             process.node.note_cluster_level(level);
@@ -220,7 +223,7 @@ impl World {
             let lineage = self.hosts[host].process.as_ref().map(|process| process.node.lineage());
             let address =
                 lineage.filter(|it| it.may_gossip_to(&datagram.address)).map(|_| datagram.address.to_string());
-            self.send_peer(host, Outgoing { to: datagram.to, address, bulk: false, message });
+            self.send_peer(host, Outgoing { to: datagram.to, address, channel: Channel::Control, message });
         }
     }
 }

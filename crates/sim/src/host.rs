@@ -18,6 +18,7 @@ use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::txn::LockedKeys;
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
+use scatter_core::network::Channel;
 use scatter_core::node::Node;
 use scatter_core::readiness::CatchUpTracker;
 use scatter_core::ring::{Key, KeyRange, Position};
@@ -245,7 +246,7 @@ pub enum Connection {
         /// The time at which the handshake's hello message was last sent.
         since: Time,
         /// The messages queued until the handshake completes.
-        waiting: VecDeque<PeerMessage>,
+        waiting: VecDeque<(Channel, PeerMessage)>,
     },
     /// The peer has accepted the connection.
     Up {

@@ -1,17 +1,25 @@
 //! The simulated network. It delays, drops, duplicates and reorders packets, and links can be cut in one direction.
+//! The links between hosts can have a limited [`Bandwidth`].
+
+mod bandwidth;
+
+pub use bandwidth::Bandwidth;
 
 use crate::history::Time;
 use crate::plan::MILLISECOND;
 use crate::random::Random;
+use bandwidth::Connections;
 use scatter_core::degradation::Connection;
+use scatter_core::network::{Channel, Traffic};
+use scatter_core::time::Instant;
 use std::time::Duration;
 
-/// The share of packets that a retransmitting link sends twice, and the resulting delay.
+/// The share of packets that a retransmitting link sends twice, and the resulting delay beyond a round trip.
 const RETRANSMITTED_PERMILLE: u32 = 50;
 const RETRANSMISSION_DELAY: Time = 50 * MILLISECOND;
 
-/// The extra one-way delay of a distant host.
-const DISTANCE: Time = 40 * MILLISECOND;
+/// The size from which a message counts as payload, and not as protocol overhead.
+const PAYLOAD_BYTES: u64 = 64 << 10;
 
 /// The latency and error rates of the network.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +64,9 @@ struct Link {
     distance: Time,
     sent: u32,
     retransmitted: u32,
+    connections: Connections,
+    /// The bytes of the large messages since the bandwidth was set.
+    payload_bytes: u64,
 }
 
 /// The network's decision about one packet.
@@ -75,6 +86,7 @@ pub enum Delivery {
 pub struct Network {
     quality: Quality,
     usual: Quality,
+    bandwidth: Option<Bandwidth>,
     hosts: usize,
     links: Vec<Link>,
     random: Random,
@@ -84,15 +96,16 @@ impl Network {
     /// Creates a fully connected network with `hosts` endpoints.
     #[must_use]
     pub fn new(hosts: usize, quality: Quality, random: Random) -> Self {
-        Self { quality, usual: quality, hosts, links: vec![Link::default(); hosts * hosts], random }
+        Self { quality, usual: quality, bandwidth: None, hosts, links: vec![Link::default(); hosts * hosts], random }
     }
 
     fn link(&mut self, from: usize, to: usize) -> &mut Link {
         &mut self.links[from * self.hosts + to]
     }
 
-    /// Decides whether and when a packet sent at `now` arrives.
-    pub fn send(&mut self, from: usize, to: usize, now: Time) -> Delivery {
+    /// Decides whether and when a packet sent at `now` arrives. `load` is the connection and size of a message that
+    /// needs bandwidth.
+    pub fn send(&mut self, from: usize, to: usize, now: Time, load: Option<(Channel, u64)>) -> Delivery {
         let quality = self.quality;
         let link = &self.links[from * self.hosts + to];
         if link.dropping > 0 {
@@ -110,9 +123,12 @@ impl Network {
         arrival += link.distance;
         if link.retransmits && self.random.permille(RETRANSMITTED_PERMILLE) {
             link.retransmitted += 1;
-            arrival += RETRANSMISSION_DELAY;
+            arrival += RETRANSMISSION_DELAY + 2 * link.distance;
         }
-        if !self.random.permille(quality.reorder_permille) {
+        if let Some((bandwidth, load)) = self.bandwidth.zip(load) {
+            link.payload_bytes += if load.1 >= PAYLOAD_BYTES { load.1 } else { 0 };
+            arrival = link.connections.send(bandwidth, load, now, arrival - now);
+        } else if !self.random.permille(quality.reorder_permille) {
             let link = self.link(from, to);
             arrival = arrival.max(link.last_arrival + 1);
             link.last_arrival = arrival;
@@ -143,11 +159,11 @@ impl Network {
         (0..self.hosts).for_each(|from| self.link(from, host).retransmits = on);
     }
 
-    /// Moves `host` to a distant site.
-    pub fn move_away(&mut self, host: usize) {
+    /// Sets the extra one-way delay between `host` and all other endpoints.
+    pub fn set_distance(&mut self, host: usize, distance: Time) {
         for other in 0..self.hosts {
-            self.link(host, other).distance = DISTANCE;
-            self.link(other, host).distance = DISTANCE;
+            self.link(host, other).distance = distance;
+            self.link(other, host).distance = distance;
         }
     }
 
@@ -156,7 +172,47 @@ impl Network {
     pub fn connection(&self, from: usize, to: usize) -> Connection {
         let link = &self.links[from * self.hosts + to];
         let distance = Duration::from_nanos(2 * (self.quality.min_delay + link.distance));
-        Connection { distance, sent: link.sent, lost: link.retransmitted }
+        Connection { distance, sent: link.sent, lost: link.retransmitted, transfer_time: Duration::ZERO }
+    }
+
+    /// Returns the average round trip between two hosts.
+    #[must_use]
+    pub fn round_trip(&self, from: usize, to: usize) -> Duration {
+        let distance = self.links[from * self.hosts + to].distance;
+        Duration::from_nanos(2 * (self.quality.min_delay + distance) + self.quality.delay_jitter)
+    }
+
+    /// Limits the links between hosts, or removes the limit. The messages in transit keep their arrival times.
+    pub fn set_bandwidth(&mut self, bandwidth: Option<Bandwidth>) {
+        self.bandwidth = bandwidth;
+        for link in &mut self.links {
+            (link.connections, link.payload_bytes) = (Connections::default(), 0);
+        }
+    }
+
+    /// Returns true if the links between hosts have a limited bandwidth.
+    #[must_use]
+    pub fn is_limited(&self) -> bool {
+        self.bandwidth.is_some()
+    }
+
+    /// Returns the most bytes of large messages that one link has carried since the bandwidth was set.
+    #[must_use]
+    pub fn most_payload_bytes(&self) -> u64 {
+        self.links.iter().map(|link| link.payload_bytes).max().unwrap_or_default()
+    }
+
+    /// Returns the bytes that `from` has yet to send to `to`.
+    #[must_use]
+    pub fn queued_bytes(&self, from: usize, to: usize, now: Time) -> usize {
+        let connections = &self.links[from * self.hosts + to].connections;
+        self.bandwidth.map_or(0, |bandwidth| connections.queued_bytes(bandwidth, now))
+    }
+
+    /// Returns the traffic that the transport of `host`, whose clock reads `clock`, has had with `peer`.
+    pub fn traffic(&mut self, host: usize, peer: usize, now: Time, clock: Instant) -> Traffic {
+        let queued_bytes = self.queued_bytes(host, peer, now);
+        Traffic { queued_bytes, ..self.link(peer, host).connections.received(now, clock) }
     }
 
     /// Returns true if the link from `from` to `to` is cut.
@@ -189,6 +245,11 @@ impl Network {
         self.quality = quality;
     }
 
+    /// Changes the normal network quality.
+    pub fn replace(&mut self, quality: Quality) {
+        (self.usual, self.quality) = (quality, quality);
+    }
+
     /// Restores the normal network quality.
     pub fn recover(&mut self) {
         self.quality = self.usual;
@@ -200,8 +261,9 @@ impl Network {
         self.usual
     }
 
-    /// Restores all links and permanently disables loss, duplication and long delays.
+    /// Restores all links and permanently disables loss, duplication, long delays and the limit on bandwidth.
     pub fn heal(&mut self) {
+        self.set_bandwidth(None);
         for link in &mut self.links {
             link.dropping = 0;
             link.holding = 0;
@@ -232,7 +294,7 @@ mod tests {
         let mut network = Network::new(2, CALM, Random::new(1));
         let mut last = 0;
         for now in 0..1_000 {
-            let Delivery::Arrives(at, None) = network.send(0, 1, now) else { panic!("lost or duplicated") };
+            let Delivery::Arrives(at, None) = network.send(0, 1, now, None) else { panic!("lost or duplicated") };
             assert!(at > last && at >= now + 100);
             last = at;
         }
@@ -243,12 +305,12 @@ mod tests {
         let mut network = Network::new(2, CALM, Random::new(1));
         network.cut(0, 1, Cut::Drop);
         network.cut(0, 1, Cut::Hold);
-        assert_eq!(network.send(0, 1, 0), Delivery::Lost);
-        assert!(matches!(network.send(1, 0, 0), Delivery::Arrives(..)));
+        assert_eq!(network.send(0, 1, 0, None), Delivery::Lost);
+        assert!(matches!(network.send(1, 0, 0, None), Delivery::Arrives(..)));
         network.restore(0, 1, Cut::Drop);
-        assert_eq!(network.send(0, 1, 0), Delivery::Held);
+        assert_eq!(network.send(0, 1, 0, None), Delivery::Held);
         network.restore(0, 1, Cut::Hold);
         assert!(!network.is_cut(0, 1));
-        assert!(matches!(network.send(0, 1, 0), Delivery::Arrives(..)));
+        assert!(matches!(network.send(0, 1, 0, None), Delivery::Arrives(..)));
     }
 }

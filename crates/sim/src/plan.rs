@@ -5,6 +5,7 @@
 
 mod adverse;
 mod backups;
+mod bandwidth;
 mod combined;
 mod coordination;
 mod copies;
@@ -24,7 +25,7 @@ use crate::churn::Lifetimes;
 use crate::history::Time;
 use crate::member_reads::Reads;
 use crate::nemesis::steps::Step;
-use crate::network::Quality;
+use crate::network::{Bandwidth, Quality};
 use crate::policies::PolicyPlan;
 use crate::random::Random;
 use crate::releases::Releases;
@@ -303,6 +304,8 @@ pub struct Plan {
     pub config: Config,
     /// The network's latency and error rates.
     pub quality: Quality,
+    /// The capacity of the links between hosts during the fault phase, if it is limited.
+    pub bandwidth: Option<Bandwidth>,
     /// The speed of disks and appliers.
     pub speed: Speed,
     /// The maximum drift of a host's monotonic clock, in parts per million.
@@ -356,6 +359,7 @@ impl Plan {
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
         let mut plan = Self::plain(seed, profile);
         combined::add(&mut plan, seed % PLAN_SEEDS);
+        bandwidth::add(&mut plan, seed % PLAN_SEEDS);
         plan.adapted_to_policies()
     }
 
@@ -412,7 +416,7 @@ impl Plan {
         };
         let groups = if bootstrap || random.permille(600) { 1 } else { random.between(2, 3) as usize };
         let quality = draw_quality(&mut random, profile);
-        let config = draw_config(&mut random, profile, &quality);
+        let config = draw_config(&mut random, profile);
         let quorum = config.read_mode == ReadMode::Quorum;
         let drift = i64::try_from(config.drift_ppm).unwrap_or(0);
         let rate_ppm = match profile {
@@ -440,6 +444,7 @@ impl Plan {
             extra: if random.permille(500) { extra_faults_of(profile) } else { Vec::new() },
             config,
             quality,
+            bandwidth: None,
             speed: draw_speed(&mut random, profile),
             rate_ppm,
             reader_pause_permille: if random.permille(500) { 0 } else { random.spread(5, 300) as u32 },
@@ -535,16 +540,15 @@ fn draw_quality(random: &mut Random, profile: Profile) -> Quality {
     }
 }
 
-fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Config {
+fn draw_config(random: &mut Random, profile: Profile) -> Config {
     let mut config = Config::default();
-    let round = 2 * (quality.min_delay + quality.delay_jitter);
-    let heartbeat = (round * 2).max(random.spread(20 * MILLISECOND, 100 * MILLISECOND));
+    let heartbeat = random.spread(20 * MILLISECOND, 100 * MILLISECOND);
     let lease = heartbeat * random.between(3, 8);
     config.heartbeat = Duration::from_nanos(heartbeat);
     config.lease = Duration::from_nanos(lease);
     config.election_min = Duration::from_nanos(lease + lease / 20);
     config.election_max = Duration::from_nanos(lease + lease / 2);
-    config.candidate_timeout = Duration::from_nanos((round * 6).max(100 * MILLISECOND));
+    config.candidate_timeout = Duration::from_millis(100);
     config.drift_ppm = random.between(1, 5) * 10_000;
     config.read_mode = if random.permille(500) { ReadMode::Quorum } else { ReadMode::Lease };
     config.pipeline_entries = random.between(1, 6);

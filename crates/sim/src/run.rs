@@ -128,6 +128,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     if let Some(Scenario::Repair(story)) = world.plan.scenario {
         world.run_story(story)?;
     }
+    world.network.set_bandwidth(world.plan.bandwidth);
     world.run_until(world.plan.duration)?;
     world.heal()?;
     if !world.nemesis.wiped_in_bootstrap.is_empty() {

@@ -18,6 +18,7 @@ mod lost_heartbeat_set;
 mod member_reads;
 mod missed_operations;
 mod outdated_request;
+mod real_network;
 mod repair;
 mod selection;
 mod setup;
@@ -245,6 +246,8 @@ pub enum Scenario {
     SessionOutage,
     /// A burst leaves too many idempotency records. Then all writes end, the disks fill up, and the leader restarts.
     Surplus,
+    /// A group with default timeouts is spread over distant sites, and then carries large values over thin links.
+    RealNetwork,
     /// A story of the `short-lived` profile, which runs before the faults.
     Repair(Story),
 }
@@ -340,6 +343,7 @@ impl World {
             Some(Scenario::LateSessionCalls) => self.with_session_keys(Self::delay_session_calls),
             Some(Scenario::Deadlines) => self.with_session_keys(Self::check_deadlines),
             Some(Scenario::SessionOutage) => self.with_session_keys(Self::interrupt_sessions),
+            Some(Scenario::RealNetwork) => self.use_real_networks(),
             Some(Scenario::Surplus) => self.with_trio(Self::expire_surplus),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),

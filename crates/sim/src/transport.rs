@@ -1,7 +1,8 @@
 //! Simulated connections and packets.
 //!
 //! Each node dials the peers that it sends to. A connection is established once both ends have accepted the other's
-//! hello. Unlike TCP, a connection may lose, duplicate and reorder packets.
+//! hello. Unlike TCP, a connection may lose and duplicate packets. It may also reorder them, unless its bandwidth is
+//! limited.
 
 use crate::history::Time;
 use crate::host::{BackfillMessage, Connection, Work};
@@ -17,9 +18,11 @@ use scatter_core::effects::{Effects, Outgoing};
 use scatter_core::input::Input;
 use scatter_core::lineage::{Progress, Seen};
 use scatter_core::message::{Hello, HelloError, PeerMessage};
+use scatter_core::network::{Channel, RoundTrips};
 use scatter_core::ring::Position;
 use scatter_core::types::{ClusterId, NodeId};
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The maximum number of messages queued during a handshake.
 const MAX_WAITING: usize = 64;
@@ -70,6 +73,8 @@ pub enum Packet {
         to_epoch: u64,
         /// The message.
         message: PeerMessage,
+        /// The connection that carries the message.
+        channel: Channel,
         /// The sender's progress.
         progress: Progress,
     },
@@ -154,7 +159,13 @@ impl World {
     pub fn send(&mut self, from: usize, to: usize, packet: Packet, twice: bool) {
         let Some(packet) = self.filter_packet(from, to, packet) else { return };
         self.watch_packet(from, to, &packet);
-        match self.network.send(from, to, self.now) {
+        let load = match &packet {
+            Packet::Peer { message, channel, .. } if self.network.is_limited() => {
+                Some((*channel, message.to_bytes().len() as u64))
+            }
+            _ => None,
+        };
+        match self.network.send(from, to, self.now, load) {
             Delivery::Lost => {}
             Delivery::Held => self.held.push((from, to, Box::new(packet))),
             Delivery::Arrives(at, again) => {
@@ -185,7 +196,7 @@ impl World {
 
     /// Sends a message to another node, and starts a handshake first if necessary.
     pub fn send_peer(&mut self, host: usize, outgoing: Outgoing) {
-        let Outgoing { to, address, message, .. } = outgoing;
+        let Outgoing { to, address, channel, message } = outgoing;
         let now = self.now;
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return };
@@ -206,12 +217,12 @@ impl World {
         let (from, progress) = (process.node.id(), process.node.progress());
         match process.connections.get_mut(&to) {
             Some(Connection::Up { host: other, epoch: to_epoch }) if *other == target => {
-                let packet = Packet::Peer { from, from_epoch: epoch, to_epoch: *to_epoch, message, progress };
+                let packet = Packet::Peer { from, from_epoch: epoch, to_epoch: *to_epoch, message, channel, progress };
                 return self.send(host, target, packet, true);
             }
             Some(Connection::Dialling { since, waiting }) => {
                 if waiting.len() < MAX_WAITING {
-                    waiting.push_back(message);
+                    waiting.push_back((channel, message));
                 }
                 if now - *since < HELLO_TIMEOUT {
                     return;
@@ -219,12 +230,41 @@ impl World {
                 *since = now;
             }
             Some(Connection::Up { .. }) | None => {
-                let waiting = VecDeque::from([message]);
+                let waiting = VecDeque::from([(channel, message)]);
                 process.connections.insert(to, Connection::Dialling { since: now, waiting });
             }
         }
         let hello = process.node.hello(Some(to));
         self.send(host, target, Packet::Hello { hello, epoch }, false);
+    }
+
+    /// Returns the other hosts with their nodes.
+    fn peers_of(&self, host: usize) -> Vec<(usize, NodeId)> {
+        let others = (0..self.hosts.len()).filter(|other| *other != host);
+        others.filter_map(|other| Some((other, self.hosts[other].node_id()?))).collect()
+    }
+
+    /// Tells a host's core and gossip the round trips that its transport would measure.
+    pub(crate) fn report_round_trips(&mut self, host: usize) {
+        let measured =
+            self.peers_of(host).into_iter().map(|(other, node)| (node, self.network.round_trip(host, other)));
+        let round_trips = RoundTrips::new(measured, Duration::ZERO);
+        let Some(process) = &mut self.hosts[host].process else { return };
+        if let Some(gossip) = &mut process.gossip {
+            gossip.note_round_trips(round_trips.clone());
+        }
+        process.node.note_round_trips(round_trips);
+    }
+
+    /// Tells a host's core the progress of its transfers. Without a limit on bandwidth, no transfer takes any time.
+    pub(crate) fn report_traffic(&mut self, host: usize) {
+        let (now, clock) = (self.now, self.hosts[host].clock.instant(self.now));
+        let peers = if self.network.is_limited() { self.peers_of(host) } else { Vec::new() };
+        let traffic = peers.into_iter().map(|(other, node)| (node, self.network.traffic(host, other, now, clock)));
+        let traffic = traffic.collect();
+        if let Some(process) = &mut self.hosts[host].process {
+            process.node.note_traffic(clock, traffic);
+        }
     }
 
     /// Requests the identity of the node at `address`.
@@ -416,8 +456,8 @@ impl World {
             Some(Connection::Dialling { waiting, .. }) => waiting,
             Some(Connection::Up { .. }) | None => VecDeque::new(),
         };
-        for message in waiting {
-            let packet = Packet::Peer { from: own, from_epoch: to_epoch, to_epoch: epoch, message, progress };
+        for (channel, message) in waiting {
+            let packet = Packet::Peer { from: own, from_epoch: to_epoch, to_epoch: epoch, message, channel, progress };
             self.send(to, from, packet, true);
         }
         Ok(())

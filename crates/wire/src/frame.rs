@@ -79,7 +79,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions that this build supports.
-    pub const OURS: Self = Self { lowest: 1, highest: 10 };
+    pub const OURS: Self = Self { lowest: 1, highest: 11 };
 
     /// Returns the highest version that both sides support.
     pub fn agree(self, theirs: Self) -> Result<u16, FrameError> {
@@ -229,6 +229,12 @@ impl FrameBuffer {
     /// Use this only for peers that are trusted to send the bytes they announce.
     pub fn trust(&mut self) {
         self.is_trusted = true;
+    }
+
+    /// Returns the number of buffered bytes.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.bytes.len()
     }
 
     /// Returns true if no bytes are buffered, so that closing the connection would not truncate a frame.

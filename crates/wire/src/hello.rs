@@ -35,9 +35,19 @@ pub enum Channel {
     Control,
     /// Snapshots and log catch-up, which are large and tolerate delay.
     Bulk,
+    /// Log entries that would delay the messages on [`Self::Control`].
+    Data,
 }
 
-codec_enum!(Channel { 1 => Control, 2 => Bulk });
+codec_enum!(Channel { 1 => Control, 2 => Bulk, 3 => Data });
+
+impl Channel {
+    /// All channels.
+    pub const ALL: [Self; 3] = [Self::Control, Self::Bulk, Self::Data];
+
+    /// The first wire version with [`Self::Data`].
+    pub const DATA_SINCE: u16 = 11;
+}
 
 /// The hello that one node sends to another.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -81,7 +81,7 @@ fn identity() -> impl Strategy<Value = Identity> {
 }
 
 fn hello() -> impl Strategy<Value = Hello> {
-    let channel = prop_oneof![Just(Channel::Control), Just(Channel::Bulk)];
+    let channel = prop_oneof![Just(Channel::Control), Just(Channel::Bulk), Just(Channel::Data)];
     prop_oneof![
         (identity(), option::of(node()), channel)
             .prop_map(|(from, to, channel)| Hello::Peer { hello: PeerHello { from, to, channel } }),

@@ -22,6 +22,10 @@ const MIN_PACKETS_PER_LOSS: u32 = 8;
 /// A reply delay of this length explains a failed path check, which needs several round trips.
 const CONGESTED_REPLY_DELAY: Duration = Duration::from_millis(250);
 
+/// A link is busy if large messages have waited for it this long since the last measurement. They fill the queues on
+/// its path, which delays and drops the probes although both nodes are healthy.
+const BUSY_TRANSFER_TIME: Duration = Duration::from_millis(100);
+
 /// The distance is the shortest round trip in the current period of this length and in the previous one.
 const DISTANCE_PERIOD: Duration = Duration::from_secs(150);
 
@@ -59,6 +63,7 @@ pub(super) struct Link {
     connection: Option<Connection>,
     loss_rate: f64,
     loses_large_packets: bool,
+    is_busy: bool,
     shortest: Option<Shortest>,
     delays: PerStage,
 }
@@ -80,7 +85,12 @@ impl Link {
         if before.is_some_and(|before| connection.is_none_or(|current| current.sent < before.sent)) {
             self.shortest = None;
         }
-        let (Some(before), Some(current), Some(round_trip)) = (before, connection, round_trip) else { return };
+        let waited = before.zip(connection).map(|(before, now)| now.transfer_time.saturating_sub(before.transfer_time));
+        self.is_busy = waited >= Some(BUSY_TRANSFER_TIME);
+        let (Some(before), Some(current), Some(round_trip), false) = (before, connection, round_trip, self.is_busy)
+        else {
+            return;
+        };
         // The counters restart with each connection.
         let sent = current.sent.saturating_sub(before.sent);
         let lost = current.lost.saturating_sub(before.lost).min(sent.div_ceil(MIN_PACKETS_PER_LOSS));
@@ -93,12 +103,16 @@ impl Link {
 
     /// Records whether the link fails its path checks. Once a failure counts, late probes do not excuse it.
     pub(super) fn note_path(&mut self, has_failed: bool) {
-        let is_prompt = self.delays[Stage::Reply] < micros(CONGESTED_REPLY_DELAY);
+        let is_prompt = !self.is_busy && self.delays[Stage::Reply] < micros(CONGESTED_REPLY_DELAY);
         self.loses_large_packets = has_failed && (is_prompt || self.loses_large_packets);
     }
 
     pub(super) fn loses_large_packets(&self) -> bool {
         self.loses_large_packets
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.is_busy
     }
 
     pub(super) fn distance(&self) -> Option<Duration> {

@@ -56,4 +56,6 @@ pub struct Connection {
     pub sent: u32,
     /// The number of packets that were lost and sent again.
     pub lost: u32,
+    /// The total time for which large messages to or from the peer have waited for the network.
+    pub transfer_time: Duration,
 }

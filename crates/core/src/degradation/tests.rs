@@ -29,8 +29,9 @@ fn run_apart<const N: usize>(
             let replied_at = if node == 0 || peer.0 == 0 { now.after(round_trip(time)) } else { now };
             detectors[node].on_probe(replied_at, peer, Probe::from_all(reply.to_bytes()).unwrap());
         }
-        let connection =
-            |to: NodeId| Some(Connection { distance: MS, sent: 100 * time, lost: lost(node, to.0) * time });
+        let connection = |to: NodeId| {
+            Some(Connection { distance: MS, sent: 100 * time, lost: lost(node, to.0) * time, ..Connection::default() })
+        };
         detectors[node].measure(now, measured[node], connection);
         found[node] = found[node].or(detectors[node].degraded().map(|degraded| degraded.resource));
     }
@@ -123,6 +124,21 @@ fn distance_needs_many_probes_and_follows_a_longer_route() {
         link.measure(Some(Connection { sent, ..Connection::default() }));
     }
     assert_eq!(link.distance(), None, "a new connection is measured anew");
+}
+
+#[test]
+fn loss_and_delay_beside_a_large_transfer_are_not_counted() {
+    for (transfer_ms, is_counted) in [(0, true), (20, true), (900, false)] {
+        let mut link = Link::default();
+        for second in 0..3 {
+            let sent_at = Instant(0).after(1000 * MS * second);
+            link.on_reply(sent_at.after(MS + 100 * MS * second), sent_at, Report::default());
+            let transfer_time = MS * transfer_ms * second;
+            link.measure(Some(Connection { distance: MS, sent: 100 * second, lost: 5 * second, transfer_time }));
+        }
+        assert_eq!([Stage::Retransmission, Stage::Reply].map(|stage| link.delays()[stage] > 0), [is_counted; 2]);
+        assert_eq!(link.is_busy(), !is_counted);
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use crate::durable::MergeTarget;
 use crate::effects::{Effects, Outgoing};
 use crate::heartbeats::{NodeHeartbeat, NodeHeartbeatAck};
 use crate::message::{Envelope, Message, PeerMessage};
+use crate::network::Channel;
 use crate::ops::messages::{GroupEnvelope, GroupMessage};
 use crate::planted::{Bug, OrBug};
 use crate::time::Now;
@@ -66,7 +67,7 @@ impl Node {
             // carries. Acknowledge on its behalf, because the sender may be unable to find the group that replaced it.
             let message = GroupMessage::Resolved { operation: *operation };
             let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
-            effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
+            effects.messages.push(Outgoing { to: from, address: None, channel: Channel::Control, message });
             return;
         }
         let is_hosted = self.with_replica(now, target, effects, |replica, cx| match replica.leading() {
@@ -82,7 +83,7 @@ impl Node {
             // sender tracks members by the addressed group's id.
             let message = GroupMessage::Moved { configuration };
             let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
-            effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
+            effects.messages.push(Outgoing { to: from, address: None, channel: Channel::Control, message });
         }
     }
 

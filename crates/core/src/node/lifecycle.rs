@@ -6,6 +6,7 @@ use crate::effects::{ApplierTask, Effects, Outgoing, Refused};
 use crate::group::Configuration;
 use crate::input::ApplyReport;
 use crate::message::{Envelope, Message, PeerMessage, Refusal};
+use crate::network::Channel;
 use crate::ops::recovery::is_recovery;
 use crate::paxos::acceptor::Unsynced;
 use crate::planted::{self, Bug, OrBug};
@@ -237,7 +238,7 @@ impl Node {
         let refusal = Refusal::NoCapacity;
         let message = Message::Refuse { ballot: *ballot, refusal, promised: Ballot::ZERO, decided: Slot(0) };
         let message = PeerMessage::Replica { envelope: Envelope { from: to, to: from, message } };
-        effects.messages.push(Outgoing { to: from.node, address: None, bulk: false, message });
+        effects.messages.push(Outgoing { to: from.node, address: None, channel: Channel::Control, message });
     }
 
     /// Returns true if a tombstone forbids a replica with this name.
@@ -268,7 +269,7 @@ impl Node {
         let merger = merger.or_bug(Bug::GoneNotSent, || None);
         if let Some(MergeTarget { into, at }) = merger {
             let message = PeerMessage::Gone { to, into, at };
-            effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });
+            effects.messages.push(Outgoing { to: to.node, address: None, channel: Channel::Control, message });
         }
     }
 
@@ -280,7 +281,7 @@ impl Node {
         if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedNotSent, || false) {
             let message = Message::Merged { decided: Slot(0) };
             let message = PeerMessage::Replica { envelope: Envelope { from: gone, to, message } };
-            effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });
+            effects.messages.push(Outgoing { to: to.node, address: None, channel: Channel::Control, message });
         }
     }
 
@@ -291,7 +292,7 @@ impl Node {
         if let Some(Tombstone { replica, configuration: Some(configuration), .. }) = last {
             let message = Message::Membership { configuration: configuration.clone() };
             let message = PeerMessage::Replica { envelope: Envelope { from: *replica, to, message } };
-            effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });
+            effects.messages.push(Outgoing { to: to.node, address: None, channel: Channel::Control, message });
         }
     }
 }

@@ -232,7 +232,8 @@ impl Node {
         if now.instant < self.standing_deadline() {
             return;
         }
-        if now.instant >= *self.witness.start_by.get_or_insert(now.instant.after(START_TIMEOUT)) {
+        let start_by = *self.witness.start_by.get_or_insert(now.instant.after(START_TIMEOUT));
+        if now.instant >= start_by.after(self.network.round_trips.handshake_time()) {
             self.witness.awaited = None;
         }
         if self.is_active() {

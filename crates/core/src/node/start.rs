@@ -60,6 +60,7 @@ impl Node {
             lease_on_disk: 0,
             cluster_level: FeatureLevel::FIRST,
             degraded: BTreeSet::new(),
+            network: Default::default(),
             low_disk_space: false,
             congested: false,
             copy_space: Default::default(),

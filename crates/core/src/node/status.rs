@@ -124,7 +124,8 @@ impl Node {
     #[must_use]
     pub fn replication(&self, group: GroupId) -> Replication {
         let replica = self.replicas.get(&group);
-        let found = replica.and_then(|it| Some(it.as_leader()?.replication(&it.state, self.now.instant, &self.config)));
+        let timeout = self.network.round_trips.longest_timeout(self.config.election_max);
+        let found = replica.and_then(|it| Some(it.as_leader()?.replication(&it.state, self.now.instant, timeout)));
         found.unwrap_or_default()
     }
 
@@ -223,7 +224,8 @@ impl Node {
         let voters = leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
         let best = voters.max_by_key(|peer| {
             // Idle groups share their replies, so the latest reply would give them all the same successor.
-            let is_responsive = self.now.instant.since(peer.replied_at) <= self.config.heartbeat * 4;
+            let is_responsive =
+                !self.network.is_silent(peer.name.node, peer.replied_at, self.config.heartbeat * 4, self.now.instant);
             let draw = is_responsive.then(|| Rng::new(group.0 ^ peer.name.node.0).next());
             (peer.rebuilds_until <= self.now.instant, rank(peer.name.node), peer.through, draw, peer.replied_at)
         });

@@ -374,7 +374,7 @@ impl Leading<'_> {
         let timeout = cx.config.election_max;
         let (reshaped, truncated) = (state.range_changed_at, self.state.log.truncated());
         let falls_behind = |peer: &Peer| {
-            let silent = !peer.has_replied() || cx.now.instant.since(peer.replied_at) > timeout;
+            let silent = !peer.has_replied() || peer.is_silent(timeout, cx);
             let lags = peer.disk_space < DiskSpace::Enough || peer.applied < reshaped || peer.through < truncated;
             (silent || lags).or_bug(Bug::RepartitionIgnoresLaggard, || false)
         };

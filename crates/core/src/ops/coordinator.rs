@@ -213,7 +213,7 @@ impl Leading<'_> {
                 fit_for_entry(sealed_range, state, cx.config.entry_bytes)
             }
             Some(Vote::Yes { .. }) | None => {
-                if waited > cx.config.seal_timeout {
+                if waited > cx.longest_timeout(cx.config.seal_timeout) {
                     if planted::on(Bug::AbortSentBeforeDecided) {
                         self.send_to_group(source, &GroupMessage::Resolve { operation, committed: None }, cx);
                         return;

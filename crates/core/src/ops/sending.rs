@@ -4,6 +4,7 @@ use super::messages::{GroupEnvelope, GroupMessage};
 use crate::effects::Outgoing;
 use crate::group::{Configuration, Link};
 use crate::message::PeerMessage;
+use crate::network::Channel;
 use crate::paxos::leader::Leading;
 use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId};
@@ -71,6 +72,6 @@ impl ReplicaState {
         cx: &mut Context<'_>,
     ) {
         let message = PeerMessage::Group { envelope: GroupEnvelope { from, to, message } };
-        cx.effects.messages.push(Outgoing { to: node, address, bulk: false, message });
+        cx.effects.messages.push(Outgoing { to: node, address, channel: Channel::Control, message });
     }
 }

@@ -181,7 +181,9 @@ impl Replica {
             self.step_down(Some(from), cx);
             self.state.promise(accept.ballot, cx);
         }
-        self.follow(from, cx);
+        if !self.is_superseded_by_transfer(accept.ballot, accept.sent_at) {
+            self.follow(from, cx);
+        }
         self.state.ask_for_state(from, cx);
         // A lease above this node's limit is neither granted nor acknowledged.
         let longest = crate::time::nanos(cx.config.lease_limit);
@@ -191,6 +193,13 @@ impl Replica {
         let wrote = self.state.accept_entries(&accept, cx);
         let gap = accept.first > self.state.cursor.through.next();
         let resend_from = gap.then(|| self.state.cursor.through.next());
+        // Heartbeats overtake entries. Neither may replace the reply to the other if that reply confirms a later read
+        // or reports lost entries.
+        let is_heartbeat = !gap && accept.entries.is_empty();
+        let has_news = |ack: Acknowledgement| ack.sent_at > accept.sent_at || is_heartbeat && ack.resend_from.is_some();
+        if self.state.pending_ack.is_some_and(|ack| ack.due && has_news(ack)) {
+            self.state.flush_ack(cx);
+        }
         self.state.leader_decided = self.state.leader_decided.max(accept.decided);
         self.state.pending_ack = Some(Acknowledgement {
             to: from,

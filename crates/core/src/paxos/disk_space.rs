@@ -80,7 +80,7 @@ impl Leading<'_> {
             }
             // A member that does not reply is treated as having a full disk.
             let peer = self.leader.peers.get(&node);
-            let peer = peer.filter(|peer| !has_quorum || cx.now.instant.since(peer.replied_at) <= window);
+            let peer = peer.filter(|peer| !has_quorum || !peer.is_silent(window, cx));
             peer.map_or(DiskSpace::Reserve, |peer| peer.disk_space)
         };
         let quorum = Quorum::majority(configuration).recovering(recovery, own);
@@ -192,7 +192,7 @@ impl Leading<'_> {
         if self.leader.disk_space == DiskSpace::Enough || self.state.recovery.is_some() {
             return false;
         }
-        let (now, window) = (cx.now.instant, cx.config.election_min);
+        let (now, window) = (cx.now.instant, cx.longest_timeout(cx.config.election_min));
         let refuses = move |peer: &Peer| {
             let long = peer.refuses_since().is_some_and(|since| now.since(since) >= REJECTED_ENTRY_TIMEOUT);
             long && now.since(peer.replied_at) <= window

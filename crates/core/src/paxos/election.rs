@@ -65,6 +65,24 @@ impl Follower {
         let wait = if cx.has_many_replicas { wait + cx.config.heartbeat * BACKLOG_HEARTBEATS } else { wait };
         Self { leader: None, last_contact: cx.now.instant, election_at: cx.now.instant.after(wait) }
     }
+
+    /// Like [`Self::waiting`], for a follower that expects the next message from `node`.
+    fn waiting_for(node: NodeId, cx: &mut Context<'_>) -> Self {
+        let follower = Self::waiting(cx);
+        Self { election_at: follower.election_at.after(cx.timeout(node, Duration::ZERO)), ..follower }
+    }
+
+    /// Postpones a due election, and returns true, while the leader's heartbeats wait behind data that is arriving.
+    fn await_transfer(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(leader) = self.leader else { return false };
+        let alive_at = cx.network.alive_at(leader.node, self.last_contact);
+        if alive_at > self.last_contact && cx.now.instant >= self.election_at {
+            let wait = Self::waiting_for(leader.node, cx).election_at.since(cx.now.instant);
+            self.election_at = alive_at.after(wait);
+            return cx.now.instant < self.election_at;
+        }
+        false
+    }
 }
 
 /// The stage of a campaign.
@@ -117,7 +135,7 @@ impl Replica {
         self.state.conclude_leader_transfer(Some(leader.node), cx);
         self.state.failed_elections = 0;
         self.state.membership_query_at = cx.now.instant.after(cx.config.membership_timeout);
-        let mut follower = Follower::waiting(cx);
+        let mut follower = Follower::waiting_for(leader.node, cx);
         follower.leader = Some(leader);
         match &self.role {
             Role::Follower(_) | Role::Candidate(_) => self.role = Role::Follower(follower),
@@ -125,9 +143,16 @@ impl Replica {
         }
     }
 
+    /// Returns true if this replica campaigns at the request of the leader of `ballot`, which sent the request after
+    /// `sent_at`. The request can overtake that leader's messages on the data connection.
+    pub(crate) fn is_superseded_by_transfer(&self, ballot: Ballot, sent_at: Instant) -> bool {
+        let Role::Candidate(Candidate { ticket: Some(ticket), .. }) = &self.role else { return false };
+        ticket.ballot == ballot && sent_at <= ticket.sent_at
+    }
+
     /// Resets the election timeout after a promise to a candidate, with backoff if earlier elections failed.
     pub(crate) fn postpone_election(&mut self, cx: &mut Context<'_>) {
-        let mut follower = Follower::waiting(cx);
+        let mut follower = Follower::waiting_for(self.state.promised.node, cx);
         let more = self.state.candidate_timeout(cx).saturating_sub(cx.config.candidate_timeout);
         if !more.is_zero() {
             follower.election_at = follower.election_at.after(cx.rng.duration_between(more, more * 2));
@@ -140,6 +165,9 @@ impl Replica {
     /// Restarts a campaign that has timed out. If the candidate still lacks decided entries, it pauses before the
     /// restart, because each of its ballots delays the campaigns of more up-to-date candidates.
     pub(crate) fn end_candidacy(&mut self, cx: &mut Context<'_>) {
+        if self.await_arriving_promises(cx) {
+            return;
+        }
         let decided = self.state.decided;
         let is_behind = |stage: &_| matches!(stage, CampaignStage::Preparing(promises) if promises.decided.0 > decided);
         let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
@@ -162,7 +190,10 @@ impl Replica {
     /// Turns a leader or candidate into a follower of `leader`.
     pub(crate) fn step_down(&mut self, leader: Option<ReplicaName>, cx: &mut Context<'_>) {
         self.if_leading(|leading| leading.record_own_freshness(cx));
-        let mut follower = Follower::waiting(cx);
+        let mut follower = match leader {
+            Some(leader) => Follower::waiting_for(leader.node, cx),
+            None => Follower::waiting(cx),
+        };
         follower.leader = leader;
         match std::mem::replace(&mut self.role, Role::Follower(follower)) {
             Role::Leader(old) => self.end_leadership(*old, cx),
@@ -177,7 +208,13 @@ impl Replica {
         if self.state.configuration.is_none() {
             return;
         }
-        let Role::Follower(follower) = &self.role else { return };
+        let Role::Follower(follower) = &mut self.role else { return };
+        if follower.await_transfer(cx)
+            && let Some(ack) = &mut self.state.pending_ack
+        {
+            // The leader gets no replies to its waiting heartbeats either, so repeat the last one.
+            ack.due = true;
+        }
         if !may_lead || cx.now.instant < follower.election_at {
             return;
         }
@@ -271,6 +308,10 @@ impl Replica {
         };
         if self.state.promise_refusal(ballot, ticket, cx).is_some() || cx.disk_stalled {
             let mut follower = Follower::waiting(cx);
+            if cx.now.instant < self.state.grant.until {
+                // The leader may have measured a longer round trip, so its lease can outlast the election timeout.
+                follower.election_at = follower.election_at.min(self.state.grant.until.after(cx.config.heartbeat));
+            }
             follower.election_at = follower.election_at.max(self.state.no_promise_before);
             self.step_down(None, cx);
             self.role = Role::Follower(follower);
@@ -311,6 +352,10 @@ impl Replica {
         if !self.may_elect(from, configuration, cx) {
             return;
         }
+        if ballot == self.state.promised && ballot.node == from.node && self.followed_leader().is_none() {
+            // The candidate still collects promises; see `await_arriving_promises`.
+            self.postpone_election(cx);
+        }
         // Do not reject a candidate with a newer configuration just because a leader is active. That leader's quorum
         // may depend on former members.
         let later = self.state.configuration.as_ref().is_some_and(|known| configuration > known.version);
@@ -335,7 +380,7 @@ impl Replica {
         let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
         let active = match &self.role {
             Role::Follower(follower) => {
-                follower.leader.is_some() && cx.now.instant.since(follower.last_contact) < window
+                follower.leader.is_some_and(|leader| !cx.is_silent(leader.node, follower.last_contact, window))
             }
             Role::Leader(leader) => leader.has_active_quorum(&self.state, window, cx),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => false,
@@ -358,6 +403,7 @@ impl Replica {
         if candidate.ballot != ballot || !member {
             return;
         }
+        let is_pre_voting = matches!(candidate.stage, CampaignStage::PreVoting(_));
         match refusal {
             None => {
                 if let CampaignStage::PreVoting(granted) = &mut candidate.stage {
@@ -366,6 +412,10 @@ impl Replica {
                 }
                 self.consider_pre_votes(cx);
             }
+            // Voters have promised a ballot that this candidate has forgotten, because its disk was rolled back.
+            Some(_) if promised == ballot && is_pre_voting => self.abandon_campaign(promised, cx),
+            // This is the reply to a repeated pre-vote.
+            Some(_) if promised == ballot => {}
             Some(_) => self.on_refuse(from, ballot, Refusal::Promised, promised, decided, cx),
         }
     }
@@ -379,8 +429,11 @@ impl Replica {
         if !self.state.quorum(&configuration).is_met(votes) {
             return;
         }
+        // The voters that replied first will promise first, so more distant voters do not lengthen the timeout.
+        let others = granted.iter().chain(&candidate.behind).filter(|node| **node != self.state.name.node);
+        let delay = others.map(|node| cx.timeout(*node, Duration::ZERO)).max().unwrap_or_default();
         let (ballot, ticket) = (candidate.ballot, candidate.ticket);
-        self.promise_own_ballot(ballot, ticket, cx);
+        self.promise_own_ballot(ballot, ticket, delay, cx);
     }
 
     /// Restarts the campaign if the configuration has changed, because the promises would be from the wrong voters.
@@ -430,7 +483,8 @@ impl Replica {
     fn abandon_campaign(&mut self, promised: Ballot, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
         let timeout = self.state.candidate_timeout(cx);
-        follower.election_at = cx.now.instant.after(cx.rng.duration_between(timeout / 4, timeout));
+        let pause = cx.rng.duration_between(timeout / 4, timeout);
+        follower.election_at = cx.now.instant.after(cx.timeout(promised.node, pause));
         if matches!(self.role, Role::Candidate(_) | Role::Follower(_)) {
             self.role = Role::Follower(follower);
         }

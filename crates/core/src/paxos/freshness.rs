@@ -48,7 +48,7 @@ impl Freshness {
         // still in flight.
         if self.requests.len() >= MAX_OPEN_REQUESTS
             && let Some((ask, at)) = self.requests.back()
-            && now.since(*at) < cx.config.election_max * 2
+            && now.since(*at) < cx.longest_timeout(cx.config.election_max) * 2
         {
             return *ask;
         }

@@ -211,7 +211,7 @@ impl Leader {
     /// Returns true if a quorum has replied within `timeout` (etcd's CheckQuorum).
     pub(crate) fn has_active_quorum(&self, state: &ReplicaState, timeout: Duration, cx: &Context<'_>) -> bool {
         let Some(configuration) = &state.configuration else { return false };
-        let has_replied = |peer: &Peer| cx.now.instant.since(peer.replied_at) <= timeout;
+        let has_replied = |peer: &Peer| !peer.is_silent(timeout, cx);
         state
             .quorum(configuration)
             .is_met(|node| node == state.name.node || self.peers.get(&node).is_some_and(has_replied))
@@ -427,6 +427,9 @@ impl Leading<'_> {
             let is_asked = round.as_ref().is_some_and(|asked| asked.contains(&node));
             let is_asked = is_asked && !(asks_few && self.join_read_round(node, cx));
             self.stream_to(node, due || is_asked, is_asked, cx);
+            if due {
+                self.probe_data_channel(node, cx);
+            }
         }
         if (due || round.is_some()) && self.leader.peers.is_empty() {
             // A group of one sends no messages, but must still advance the send time: the lease that the leader grants

@@ -39,9 +39,9 @@ impl Leading<'_> {
             .max_by_key(|peer| {
                 (peer.has_replied_recently(cx), peer.rebuilds_until <= cx.now.instant, peer.through, peer.name)
             })
-            .map(|peer| (peer.name, peer.next));
+            .map(|peer| (peer.name, peer.heartbeat_slot()));
         if let Some((name, next)) = best {
-            self.send_accept(name, next, Vec::new(), cx);
+            self.send_heartbeat(name, next, cx);
 
             self.state.read_gate.revoke();
             self.state.send(name, Message::TransferLeader { ticket: self.leader.ticket() }, cx);
@@ -66,7 +66,7 @@ impl Leading<'_> {
                 if votes { "the group is busy with another change" } else { "the node is not a voter of the group" };
             cx.reply(request, Reply::Refused(Refused::Invalid(why.to_owned())));
         } else {
-            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            let deadline = cx.transfer_deadline(to);
             self.leader.leader_transfer = Some(LeaderTransfer { request: Some(request), to, deadline });
         }
     }
@@ -90,7 +90,7 @@ impl Leading<'_> {
             .max_by_key(|peer| (peer.has_replied_recently(cx), peer.through, peer.name))
             .map(|peer| peer.name.node)
         {
-            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            let deadline = cx.transfer_deadline(to);
             self.leader.leader_transfer = Some(LeaderTransfer { request: None, to, deadline });
         }
     }
@@ -160,8 +160,11 @@ impl Leading<'_> {
             return false;
         }
         let since = self.leader.unaccepted.filter(|(slot, _)| *slot == first).map_or(now, |(_, since)| since);
+        // The entry may still be on its way over a slow link.
+        let awaited = self.leader.peers.values().filter(|peer| votes(peer) && peer.through < first);
+        let sent_at = awaited.map(|peer| cx.network.queued_until(peer.name.node, since)).fold(since, Instant::max);
         self.leader.unaccepted = Some((first, since));
-        (now.since(since) >= timeout).or_bug(Bug::StuckLeaderStays, || false).or_bug(Bug::AdopterSkipsQuery, || false)
+        (now.since(sent_at) >= timeout).or_bug(Bug::StuckLeaderStays, || false).or_bug(Bug::AdopterSkipsQuery, || false)
     }
 
     /// Completes a leadership transfer once the target has the whole log. Returns how to step down in that case.
@@ -181,14 +184,14 @@ impl Leading<'_> {
         let peer = self.leader.peers.get(&transfer.to).filter(ready)?;
         // Wait until all entries are decided. If full disks prevent that, transfer leadership anyway, because the new
         // leader may reach other members that have space.
-        let has_time = cx.now.instant.after(cx.config.election_max * 2) < transfer.deadline;
+        let has_time = cx.now.instant.after(cx.timeout(transfer.to, cx.config.election_max) * 2) < transfer.deadline;
         let may_decide = self.leader.disk_space == DiskSpace::Enough || has_time && self.completes_proposed_writes();
         if decided != through && may_decide {
             return None;
         }
-        let (name, next) = (peer.name, peer.next);
+        let (name, next) = (peer.name, peer.heartbeat_slot());
         self.state.read_gate.revoke();
-        self.send_accept(name, next, Vec::new(), cx);
+        self.send_heartbeat(name, next, cx);
         let ticket = self.leader.ticket();
         self.leader.leader_transfer = None;
         self.state.send(name, Message::TransferLeader { ticket }, cx);
@@ -197,8 +200,7 @@ impl Leading<'_> {
             return Some(StepDown::Follow(name));
         }
         // The request succeeds only when the target has become leader.
-        self.state.outgoing_transfer =
-            Some(LeaderTransfer { deadline: cx.now.instant.after(cx.config.election_max * 4), ..transfer });
+        self.state.outgoing_transfer = Some(LeaderTransfer { deadline: cx.transfer_deadline(name.node), ..transfer });
         Some(StepDown::Follow(name)).or_bug(Bug::LeaseRenewedAfterTransfer, || None)
     }
 }

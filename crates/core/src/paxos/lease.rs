@@ -8,7 +8,7 @@
 //! The leader discards its lease before it proposes a configuration, because the majority may change. Only messages
 //! sent after the configuration is decided can renew the lease.
 
-use crate::config::ReadMode;
+use crate::config::{Config, ReadMode};
 use crate::group::Member;
 use crate::paxos::acceptor::Grant;
 use crate::paxos::leader::{Activity, Leading};
@@ -16,6 +16,25 @@ use crate::paxos::quorum::{Miscount, Quorum};
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::time::Instant;
+use crate::types::NodeId;
+use std::time::Duration;
+
+/// The most that distance adds to a lease. A node records its longest grant for good, and waits that long after each
+/// restart, so a congested link must not raise it without limit.
+const MAX_LEASE_EXTENSION: Duration = Duration::from_millis(600);
+
+impl Context<'_> {
+    /// Returns the length of the lease to request from `node`. It must last until the next request has been answered.
+    /// Each grant states its own length, so the lengths may differ between followers and change at any time.
+    pub(crate) fn lease_for(&self, node: NodeId) -> Duration {
+        let Config { lease, lease_limit, .. } = *self.config;
+        self.timeout(node, lease)
+            .min(lease + MAX_LEASE_EXTENSION)
+            .min(lease_limit)
+            .max(lease)
+            .or_bug(Bug::LeaseIgnoresDistance, || lease)
+    }
+}
 
 impl Leading<'_> {
     /// Returns the end of the lease on the local clock; zero without a lease.

@@ -100,7 +100,9 @@ impl MemberReads {
         }
         // If no read has arrived since the last request, the next request is only a retransmission, so it waits for a
         // full heartbeat interval.
-        let wait = if newest.number > last { REQUEST_INTERVAL } else { cx.config.heartbeat };
+        // The open requests must span the wait for a distant leader.
+        let span = cx.timeout(leader.0.node, Duration::ZERO) / MAX_OPEN_READ_REQUESTS as u32;
+        let wait = if newest.number > last { REQUEST_INTERVAL } else { cx.config.heartbeat }.max(span);
         (open < MAX_OPEN_READ_REQUESTS as u64).then(|| self.asked_at.after(wait))
     }
 }
@@ -121,7 +123,7 @@ impl Replica {
         let next = waiting.last_number(cx) + 1;
         let number =
             next.or_bug(Bug::ReadJoinsSentRequest, || waiting.awaiting_index.back().map_or(next, |read| read.number));
-        let expires_at = cx.now.instant.after(cx.config.election_min);
+        let expires_at = cx.now.instant.after(cx.longest_timeout(cx.config.election_min));
         waiting.awaiting_index.push_back(WaitingRead { request, number, expires_at });
         waiting.unreported = waiting.unreported.saturating_add(reads);
     }

@@ -222,7 +222,7 @@ impl MembershipChange {
     /// towards their nodes' limits and block other groups' changes.
     fn silent_learner(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
         let timeout = (cx.config.change_timeout / 4).min(cx.config.replace_after).max(cx.config.election_max * 2);
-        let is_silent = |peer: &Peer| cx.now.instant.since(peer.replied_at) > timeout;
+        let is_silent = |peer: &Peer| peer.is_silent(timeout, cx);
         let learning = self.stage == ChangeStage::Learning;
         let mut learners = self.add.iter().map(|(node, _)| *node).filter(|_| learning);
         learners.find(|node| peers.get(node).is_some_and(is_silent))
@@ -235,7 +235,7 @@ impl MembershipChange {
     /// result is at least 1, so that an empty learner never counts as caught up.
     fn caught_up_slot(&mut self, decided: Slot, cx: &Context<'_>) -> Slot {
         let now = cx.now.instant;
-        if now.since(self.sample.0) >= cx.config.election_min {
+        if now.since(self.sample.0) >= cx.longest_timeout(cx.config.election_min) {
             self.previous_sample = self.sample.1;
             self.sample = (now, decided);
         }
@@ -256,7 +256,7 @@ impl MembershipChange {
 impl Context<'_> {
     /// Returns how long a member's disk is assumed to work after the member has written or applied an entry.
     pub(super) fn health_window(&self) -> Duration {
-        self.config.election_max * 4
+        self.longest_timeout(self.config.election_max) * 4
     }
 
     pub(super) fn is_recent(&self, at: Option<Instant>) -> bool {
@@ -361,7 +361,7 @@ impl Leading<'_> {
             self.leader.peers.insert(name.node, kept.unwrap_or_else(|| Peer::new(name, next, now)));
         }
         for departed in old.into_values() {
-            self.send_accept(departed.name, departed.next, Vec::new(), cx);
+            self.send_heartbeat(departed.name, departed.heartbeat_slot(), cx);
         }
     }
 

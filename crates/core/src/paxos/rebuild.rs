@@ -181,7 +181,7 @@ impl Leading<'_> {
         if !self.is_busy_with(&[Activity::MembershipChange])
             && let Some(to) = voters.into_iter().max_by_key(|_| cx.rng.next())
         {
-            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            let deadline = cx.transfer_deadline(to);
             self.leader.leader_transfer = Some(LeaderTransfer { request: None, to, deadline });
         }
     }

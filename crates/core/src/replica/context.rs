@@ -6,10 +6,11 @@ use crate::durable::{NodeRecord, Tombstones, Write};
 use crate::effects::{Effects, Reply};
 use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
+use crate::network::Network;
 use crate::ops::neighbour_probes::Probing;
 use crate::paxos::catch_up::CopySpace;
 use crate::rng::Rng;
-use crate::time::Now;
+use crate::time::{Instant, Now};
 use crate::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, WriteId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,6 +45,8 @@ pub(crate) struct Context<'a> {
     pub(crate) cluster_level: FeatureLevel,
     /// The nodes that gossip reports as degraded.
     pub(crate) degraded: &'a BTreeSet<NodeId>,
+    /// The round trips and transfers that the timeouts follow.
+    pub(crate) network: &'a mut Network,
     /// The nodes that have resumed from a rolled-back disk and not caught up yet.
     pub(crate) restored: &'a BTreeSet<NodeId>,
     /// The other replicas of this node.
@@ -75,6 +78,26 @@ impl Context<'_> {
     pub(crate) fn group_heartbeat(&self) -> Duration {
         let Config { heartbeat, election_min, lease, .. } = *self.config;
         if self.has_many_replicas { (election_min.min(lease) / 3).clamp(heartbeat, heartbeat * 2) } else { heartbeat }
+    }
+
+    /// Returns the timeout for a wait for `node`.
+    pub(crate) fn timeout(&self, node: NodeId, configured: Duration) -> Duration {
+        self.network.round_trips.timeout(node, configured)
+    }
+
+    /// Returns the timeout for a wait that may involve any peer.
+    pub(crate) fn longest_timeout(&self, configured: Duration) -> Duration {
+        self.network.round_trips.longest_timeout(configured)
+    }
+
+    /// Returns true if `node`, whose last message arrived at `heard_at`, has exceeded the timeout `configured`.
+    pub(crate) fn is_silent(&self, node: NodeId, heard_at: Instant, configured: Duration) -> bool {
+        self.network.is_silent(node, heard_at, configured, self.now.instant)
+    }
+
+    /// Returns the deadline of a leadership transfer to `node` that starts now.
+    pub(crate) fn transfer_deadline(&self, node: NodeId) -> Instant {
+        self.now.instant.after(self.timeout(node, self.config.election_max) * 4)
     }
 
     /// Returns one replica's share of the node's cache of applied entries, in bytes.

@@ -8,6 +8,7 @@ use crate::group::Configuration;
 use crate::group::read_gate::ReadGate;
 use crate::input::ApplyReport;
 use crate::message::{Envelope, Message, PeerMessage};
+use crate::network::Channel;
 use crate::ops::recovery::Recovery;
 use crate::paxos::acceptor::{Acknowledgement, Cursor, Grant, Unsynced};
 use crate::paxos::catch_up::Fetch;
@@ -195,18 +196,22 @@ impl ReplicaState {
 
     /// Sends a message to another replica of the group, at its address in the configuration.
     pub(crate) fn send(&self, to: ReplicaName, message: Message, cx: &mut Context<'_>) {
-        let address = self
-            .configuration
-            .as_ref()
-            .and_then(|configuration| configuration.member(to.node))
-            .map(|m| m.address.clone());
-        self.send_to((to, address), message, cx);
+        self.send_to((to, self.address_of(to.node)), message, cx);
+    }
+
+    /// Like [`Self::send`], on the given connection instead of the message's usual one.
+    pub(crate) fn send_on(&self, channel: Channel, to: ReplicaName, message: Message, cx: &mut Context<'_>) {
+        self.push(channel, (to, self.address_of(to.node)), message, cx);
+    }
+
+    fn address_of(&self, node: NodeId) -> Option<String> {
+        Some(self.configuration.as_ref()?.member(node)?.address.clone())
     }
 
     /// Sends a message to another replica of the group, at the given address.
-    pub(crate) fn send_to(&self, (to, address): (ReplicaName, Option<String>), message: Message, cx: &mut Context<'_>) {
-        let bulk = match &message {
-            Message::SnapshotChunk { .. } | Message::Decided { .. } => true,
+    pub(crate) fn send_to(&self, to: (ReplicaName, Option<String>), message: Message, cx: &mut Context<'_>) {
+        let channel = match &message {
+            Message::SnapshotChunk { .. } | Message::Decided { .. } => Channel::Bulk,
             Message::PreVote { .. }
             | Message::PreVoted { .. }
             | Message::Prepare { .. }
@@ -222,10 +227,20 @@ impl ReplicaState {
             | Message::Membership { .. }
             | Message::ReadIndex { .. }
             | Message::ReadIndexReply { .. }
-            | Message::Merged { .. } => false,
+            | Message::Merged { .. } => Channel::Control,
         };
+        self.push(channel, to, message, cx);
+    }
+
+    fn push(
+        &self,
+        channel: Channel,
+        (to, address): (ReplicaName, Option<String>),
+        message: Message,
+        cx: &mut Context<'_>,
+    ) {
         let envelope = Envelope { from: self.name, to, message };
         let message = PeerMessage::Replica { envelope };
-        cx.effects.messages.push(Outgoing { to: to.node, address, bulk, message });
+        cx.effects.messages.push(Outgoing { to: to.node, address, channel, message });
     }
 }

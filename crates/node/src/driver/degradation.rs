@@ -35,7 +35,12 @@ impl Driver {
         let (Some(gossip), Some(transport)) = (&mut self.gossip, &self.transport) else { return };
         let connection = |node| {
             let trip = transport.round_trip(node)?;
-            Some(Connection { distance: trip.minimum, sent: trip.packets, lost: trip.lost_packets })
+            Some(Connection {
+                distance: trip.minimum,
+                sent: trip.packets,
+                lost: trip.lost_packets,
+                transfer_time: transport.transfer_time(node),
+            })
         };
         let before = gossip.degraded();
         gossip.engine().note_failed_paths(transport.failed_paths());

@@ -6,6 +6,7 @@ use crate::apply::Job;
 use crate::serving::Leadership;
 use scatter_core::durable::Write;
 use scatter_core::effects::{Apply, Outgoing};
+use scatter_core::network;
 use scatter_wire::{Channel, Frame};
 
 /// The number of messages after which the driver writes to the sockets. One iteration can produce several messages for
@@ -82,7 +83,11 @@ impl Driver {
             if let Some(address) = out.address {
                 transport.suggest_address(out.to, address);
             }
-            let channel = if out.bulk { Channel::Bulk } else { Channel::Control };
+            let channel = match out.channel {
+                network::Channel::Control => Channel::Control,
+                network::Channel::Data => Channel::Data,
+                network::Channel::Bulk => Channel::Bulk,
+            };
             let frame = match out.message.take_tail() {
                 Some(tail) => Frame::encode_with_tail(&out.message, tail),
                 None => Frame::encode(&out.message),

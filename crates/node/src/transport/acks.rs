@@ -3,9 +3,11 @@
 //! The receiver sends one byte shortly after it has read any bytes. A large frame on a slow link is thus acknowledged
 //! while it arrives, and an idle connection carries nothing.
 
+use super::traffic::Meter;
 use bytes::BytesMut;
 use scatter_tls::Stream;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -17,11 +19,14 @@ pub(super) struct Acks {
     /// The delay of an acknowledgement, or `None` if the peer's wire version has none.
     interval: Option<Duration>,
     traffic: Notify,
+    /// True if an acknowledgement has arrived since [`Self::writable`] last looked.
+    has_progress: AtomicBool,
 }
 
 impl Acks {
     pub(super) fn new(version: u16, timeout: Duration) -> Self {
-        Self { interval: (version >= scatter_wire::path::SINCE).then(|| timeout / INTERVALS), traffic: Notify::new() }
+        let interval = (version >= scatter_wire::path::SINCE).then(|| timeout / INTERVALS);
+        Self { interval, traffic: Notify::new(), has_progress: AtomicBool::new(false) }
     }
 
     /// Records that this end has written or read bytes of a frame.
@@ -51,6 +56,23 @@ impl Acks {
         }
     }
 
+    /// Waits at the sending end until the socket accepts data. Fails if the peer reads nothing for the time `stall`. A
+    /// slow link can take longer than that to free enough of the socket's buffer.
+    pub(super) async fn writable(&self, stream: &Stream, stall: Duration, meter: &Meter) -> io::Result<()> {
+        loop {
+            self.has_progress.store(false, Ordering::Relaxed);
+            let began = tokio::time::Instant::now();
+            let ready = tokio::time::timeout(stall, stream.socket().writable()).await;
+            if ready.is_err() && !self.has_progress.load(Ordering::Relaxed) {
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "writing to the peer timed out"));
+            }
+            meter.on_blocked(began.elapsed());
+            if let Ok(ready) = ready {
+                return ready;
+            }
+        }
+    }
+
     /// Waits at the sending end until the connection closes, or its traffic stays unacknowledged.
     pub(super) async fn broken(&self, stream: &Stream) -> io::Error {
         let mut buffer = BytesMut::with_capacity(64);
@@ -72,6 +94,7 @@ impl Acks {
                 Ok(_) => buffer.clear(),
                 Err(error) => return error,
             }
+            self.has_progress.store(true, Ordering::Relaxed);
             // The acknowledgement may cover all traffic so far, so only later traffic must await another.
             std::pin::pin!(self.traffic.notified()).enable();
         }

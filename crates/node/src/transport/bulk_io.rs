@@ -5,6 +5,7 @@
 
 use super::acks::Acks;
 use super::metrics::TransportMetrics;
+use super::traffic::Meter;
 use crate::priority::lower_thread_priority;
 use bytes::Bytes;
 use scatter_tls::{Detached, Stream};
@@ -33,8 +34,8 @@ pub(super) struct BulkWriter {
 }
 
 enum Task {
-    Read(Detached, Acks, FrameBuffer, mpsc::Sender<io::Result<Bytes>>),
-    Write(Detached, Acks, mpsc::Receiver<Frame>, oneshot::Sender<io::Error>),
+    Read(Detached, Acks, Meter, FrameBuffer, mpsc::Sender<io::Result<Bytes>>),
+    Write(Detached, Acks, Meter, mpsc::Receiver<Frame>, oneshot::Sender<io::Error>),
 }
 
 impl BulkThread {
@@ -63,19 +64,25 @@ impl BulkThread {
         &self,
         stream: Stream,
         acks: Acks,
+        meter: Meter,
         buffer: FrameBuffer,
     ) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
         let (frames, received) = mpsc::channel(READ_BUFFER_FRAMES);
-        self.submit(Task::Read(stream.detach()?, acks, buffer, frames))?;
+        self.submit(Task::Read(stream.detach()?, acks, meter, buffer, frames))?;
         Ok(received)
     }
 
     /// Moves a connection to the bulk thread for writing. The returned receiver gets the error that ends the
     /// connection. Dropping the receiver closes the connection and discards its unwritten frames.
-    pub(super) fn write(&self, stream: Stream, acks: Acks) -> io::Result<(BulkWriter, oneshot::Receiver<io::Error>)> {
+    pub(super) fn write(
+        &self,
+        stream: Stream,
+        acks: Acks,
+        meter: Meter,
+    ) -> io::Result<(BulkWriter, oneshot::Receiver<io::Error>)> {
         let (frames, received) = mpsc::channel(WRITE_BUFFER_FRAMES);
         let (report, ended) = oneshot::channel();
-        self.submit(Task::Write(stream.detach()?, acks, received, report))?;
+        self.submit(Task::Write(stream.detach()?, acks, meter, received, report))?;
         Ok((BulkWriter { frames }, ended))
     }
 
@@ -88,15 +95,17 @@ async fn run(mut tasks: mpsc::UnboundedReceiver<Task>, metrics: &Arc<TransportMe
     while let Some(task) = tasks.recv().await {
         let metrics = Arc::clone(metrics);
         match task {
-            Task::Read(stream, acks, buffer, frames) => {
-                tokio::spawn(async move { read(stream, &acks, buffer, &frames, &metrics).await });
+            Task::Read(stream, acks, meter, buffer, frames) => {
+                tokio::spawn(async move { read(stream, &acks, meter, buffer, &frames, &metrics).await });
             }
-            Task::Write(stream, acks, mut frames, mut report) => {
+            Task::Write(stream, acks, meter, mut frames, mut report) => {
                 tokio::spawn(async move {
                     tokio::select! {
-                        ended = write(stream, &acks, &mut frames, &metrics, stall) => if let Err(error) = ended {
-                            drop(report.send(error));
-                        },
+                        ended = write(stream, &acks, &meter, &mut frames, &metrics, stall) => {
+                            if let Err(error) = ended {
+                                drop(report.send(error));
+                            }
+                        }
                         () = report.closed() => {}
                     }
                     frames.close();
@@ -112,6 +121,7 @@ async fn run(mut tasks: mpsc::UnboundedReceiver<Task>, metrics: &Arc<TransportMe
 async fn read(
     stream: Detached,
     acks: &Acks,
+    mut meter: Meter,
     mut buffer: FrameBuffer,
     frames: &mpsc::Sender<io::Result<Bytes>>,
     metrics: &TransportMetrics,
@@ -137,6 +147,7 @@ async fn read(
                 return Ok(());
             }
             buffer.filled(read);
+            meter.on_read(&buffer);
             acks.on_traffic();
             metrics.bytes_received.add(read);
         }
@@ -151,6 +162,7 @@ async fn read(
 async fn write(
     stream: Detached,
     acks: &Acks,
+    meter: &Meter,
     frames: &mut mpsc::Receiver<Frame>,
     metrics: &TransportMetrics,
     stall: Duration,
@@ -165,7 +177,7 @@ async fn write(
         let Some(frame) = frame else { return Ok(()) };
         let written = tokio::select! {
             error = &mut broken => Err(error),
-            written = write_frame(&stream, acks, frame, metrics, stall) => written,
+            written = write_frame(&stream, acks, meter, frame, metrics, stall) => written,
         };
         match written {
             Ok(()) => metrics.frames_sent.add(1),
@@ -180,6 +192,7 @@ async fn write(
 async fn write_frame(
     stream: &Stream,
     acks: &Acks,
+    meter: &Meter,
     mut frame: Frame,
     metrics: &TransportMetrics,
     stall: Duration,
@@ -188,8 +201,7 @@ async fn write_frame(
         let parts = frame.parts().map(|part| IoSlice::new(part));
         let written = match stream.try_write_vectored(&parts) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "writing to the peer timed out");
-                tokio::time::timeout(stall, stream.socket().writable()).await.map_err(stalled)??;
+                acks.writable(stream, stall, meter).await?;
                 continue;
             }
             written => written?,

@@ -2,7 +2,7 @@
 
 use super::acks::Acks;
 use super::relay::Relay;
-use super::{Inner, Link, busy, check_target, clients, is_routine, listen};
+use super::{Inner, Link, busy, check_target, clients, handshake_time, is_routine, listen};
 use bytes::Bytes;
 use scatter_auth::Permission;
 use scatter_core::codec::Decode as _;
@@ -73,7 +73,7 @@ async fn connection(
     from: SocketAddr,
 ) {
     inner.metrics.accepted_open.add(1);
-    let limit = inner.config.handshake_timeout;
+    let limit = inner.config.handshake_timeout + handshake_time(socket::round_trip(&socket));
     let evicted = Rc::clone(handshakes.borrow_mut().entry(number).or_default());
     let result = tokio::select! {
         result = tokio::time::timeout(limit, accept_handshake(&inner, socket, from)) => result,
@@ -274,8 +274,8 @@ async fn serve_peer(
     let acks = inner.acks(hello.channel, version);
     let reads = async {
         match hello.channel {
-            Channel::Control => {
-                acks.send_during(&stream, read_peer(inner, &stream, &acks, buffer, hello.from.node)).await
+            Channel::Control | Channel::Data => {
+                acks.send_during(&stream, read_peer(inner, &stream, &acks, buffer, key)).await
             }
             Channel::Bulk => read_bulk_peer(inner, stream, acks, buffer, hello.from.node).await,
         }
@@ -296,12 +296,13 @@ async fn read_peer(
     stream: &Stream,
     acks: &Acks,
     mut buffer: FrameBuffer,
-    from: NodeId,
+    (from, channel): (NodeId, Channel),
 ) -> io::Result<()> {
+    let mut meter = inner.meter(from, channel);
     loop {
         let mut frames = 0;
         while let Some(frame) = buffer.next_frame()? {
-            inner.sink.frame(from, Channel::Control, frame);
+            inner.sink.frame(from, channel, frame);
             frames += 1;
         }
         if frames > 0 {
@@ -317,6 +318,7 @@ async fn read_peer(
             return Ok(());
         }
         buffer.filled(read);
+        meter.on_read(&buffer);
         acks.on_traffic();
         inner.metrics.bytes_received.add(read);
         if read == capacity {
@@ -335,7 +337,7 @@ async fn read_bulk_peer(
     buffer: FrameBuffer,
     from: NodeId,
 ) -> io::Result<()> {
-    let mut frames = inner.bulk_io.read(stream, acks, buffer)?;
+    let mut frames = inner.bulk_io.read(stream, acks, inner.meter(from, Channel::Bulk), buffer)?;
     while let Some(frame) = frames.recv().await {
         inner.sink.frame(from, Channel::Bulk, frame?);
         inner.metrics.frames_received.add(1);

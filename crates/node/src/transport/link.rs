@@ -9,12 +9,14 @@ use super::acks::Acks;
 use super::bulk_io::BulkWriter;
 use super::health::Health;
 use super::queue::FrameQueue;
+use super::traffic::Meter;
 use scatter_core::lineage::Progress;
 use scatter_core::message::PeerMessage;
 use scatter_core::types::NodeId;
 use scatter_tls::Stream;
 use scatter_wire::handshake::Established;
 use scatter_wire::{Channel, ConnectError, Frame, socket};
+use socket2::SockRef;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
@@ -30,6 +32,10 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(300);
 /// The first wire version with [`PeerMessage::Progress`].
 const PROGRESS_SINCE: u16 = 9;
 
+/// The limit on the unsent bytes in the socket of a data connection. The backlog of a slow link thus stays in the send
+/// queue, where the core sees it.
+const MAX_UNSENT_DATA_BYTES: u32 = 256 << 10;
+
 /// The result of passing a frame to the transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SendResult {
@@ -44,6 +50,9 @@ pub(super) struct Link {
     node: NodeId,
     channel: Channel,
     queue: RefCell<FrameQueue>,
+    meter: Meter,
+    /// The wire version of the last connection, or zero before the first.
+    version: Cell<u16>,
     writer: RefCell<Option<Rc<Writer>>>,
     remote_address: Cell<Option<SocketAddr>>,
     /// The progress that this connection has last sent, or `None` if it sends none.
@@ -89,10 +98,12 @@ enum CloseWatcher {
 impl Link {
     pub(super) fn start(inner: Rc<Inner>, node: NodeId, channel: Channel) -> Rc<Self> {
         let limits = match channel {
-            Channel::Control => inner.config.control_queue,
+            Channel::Control | Channel::Data => inner.config.control_queue,
             Channel::Bulk => inner.config.bulk_queue,
         };
         let link = Rc::new(Self {
+            meter: inner.meter(node, channel),
+            version: Cell::new(0),
             inner,
             node,
             channel,
@@ -154,6 +165,10 @@ impl Link {
         self.refused_at.get().map(|at| at.elapsed())
     }
 
+    pub(super) fn version(&self) -> u16 {
+        self.version.get()
+    }
+
     pub(super) fn is_connected(&self) -> bool {
         self.writer.borrow().is_some()
     }
@@ -175,12 +190,17 @@ impl Link {
         (queue.len(), queue.bytes())
     }
 
-    /// Queues a frame.
-    pub(super) fn push(&self, frame: Frame) -> SendResult {
+    /// Marks the link as needed, which resumes the connection attempts.
+    pub(super) fn keep_trying(&self) {
         self.last_send.set(Instant::now());
         if self.failed.get() {
             self.has_frame.notify_waiters();
         }
+    }
+
+    /// Queues a frame.
+    pub(super) fn push(&self, frame: Frame) -> SendResult {
+        self.keep_trying();
         let metrics = &self.inner.metrics;
         if frame.payload_len() > self.inner.config.frame_limit {
             metrics.dropped_oversized.add(1);
@@ -188,7 +208,7 @@ impl Link {
         }
         let mut queue = self.queue.borrow_mut();
         match self.channel {
-            Channel::Control => {
+            Channel::Control | Channel::Data => {
                 metrics.dropped_overflow.add(queue.push_newest(frame));
                 SendResult::Accepted
             }
@@ -332,6 +352,12 @@ impl Link {
             return Err(ConnectError::Io { address: self.node.to_string(), error });
         };
         let (stream, peer) = self.inner.connect(&address, Some(self.node), self.channel).await?;
+        self.version.set(peer.version);
+        if peer.version < Channel::DATA_SINCE {
+            // The peer has been rolled back to a release that would reject every attempt.
+            let data = self.inner.links.borrow_mut().remove(&(self.node, Channel::Data));
+            data.inspect(|link| link.stop());
+        }
         self.sent_progress
             .set((self.channel == Channel::Control && peer.version >= PROGRESS_SINCE).then(Progress::default));
         Ok((stream, peer))
@@ -370,7 +396,10 @@ impl Link {
     /// to the bulk thread.
     fn split(&self, stream: Stream, acks: Acks) -> io::Result<(Rc<Writer>, CloseWatcher)> {
         Ok(match self.channel {
-            Channel::Control => {
+            Channel::Control | Channel::Data => {
+                if self.channel == Channel::Data {
+                    SockRef::from(stream.socket()).set_tcp_notsent_lowat(MAX_UNSENT_DATA_BYTES)?;
+                }
                 let (stream, acks) = (Rc::new(stream), Rc::new(acks));
                 (Rc::new(Writer::Socket(Rc::clone(&stream), Rc::clone(&acks))), CloseWatcher::Socket(stream, acks))
             }
@@ -378,7 +407,7 @@ impl Link {
                 if let Err(error) = scatter_wire::platform::widen_send_buffer(stream.socket()) {
                     tracing::debug!(%error, "cannot enlarge the send buffer of a bulk connection");
                 }
-                let (written, ended) = self.inner.bulk_io.write(stream, acks)?;
+                let (written, ended) = self.inner.bulk_io.write(stream, acks, self.meter.clone())?;
                 (Rc::new(Writer::Bulk(written)), CloseWatcher::Bulk(ended))
             }
         })
@@ -388,11 +417,8 @@ impl Link {
     async fn unblock(&self, writer: &Writer) -> io::Result<()> {
         loop {
             match writer {
-                Writer::Socket(stream, _) => {
-                    match tokio::time::timeout(self.inner.config.stall_timeout, stream.socket().writable()).await {
-                        Ok(ready) => ready?,
-                        Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "writing to the peer timed out")),
-                    }
+                Writer::Socket(stream, acks) => {
+                    acks.writable(stream, self.inner.config.stall_timeout, &self.meter).await?
                 }
                 // No timeout is needed, because the bulk thread disconnects a stalled peer.
                 Writer::Bulk(BulkWriter { frames, .. }) => drop(frames.reserve().await.map_err(|_| bulk_closed())?),

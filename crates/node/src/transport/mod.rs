@@ -4,8 +4,9 @@
 //! connections are read and written on a separate thread. [`Transport::start`] must be called inside a
 //! [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
 //!
-//! Two nodes share up to four one-way connections: each node opens one per [`Channel`] for sending. Each direction
-//! therefore detects a peer's restart independently, and a snapshot never delays a heartbeat.
+//! Two nodes share up to six one-way connections: each node opens one per [`Channel`] when it first sends on that
+//! channel. Each direction therefore detects a peer's restart independently, and no heartbeat is queued behind a
+//! snapshot or a large entry.
 //!
 //! Whole messages may be lost when a queue overflows, a peer is down or a connection breaks. Messages on one connection
 //! arrive intact and in order. The consensus protocol needs no stronger guarantee.
@@ -28,6 +29,7 @@ mod relay;
 mod responder;
 mod sources;
 mod time_slices;
+mod traffic;
 
 pub use clients::ClientService;
 pub use gatekeeper::{Gatekeeper, check_introduction, check_target};
@@ -47,6 +49,7 @@ use log_limiter::LogLimiter;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use scatter_core::message::HelloError;
+use scatter_core::network::RoundTrips;
 use scatter_core::types::{NodeId, Version};
 use scatter_service::http::BusiestUsers;
 use scatter_tls::Stream;
@@ -57,7 +60,7 @@ use scatter_wire::{
     socket,
 };
 use sources::Sources;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -82,7 +85,7 @@ pub struct TransportConfig {
     pub listen: Vec<SocketAddr>,
     /// The maximum size of a frame in bytes, in either direction.
     pub frame_limit: usize,
-    /// The timeout for an incoming handshake.
+    /// The timeout for an incoming handshake, which grows with the round trip.
     pub handshake_timeout: Duration,
     /// Resolves host names and opens outgoing connections.
     pub dialler: Dialler,
@@ -100,7 +103,7 @@ pub struct TransportConfig {
     pub max_backoff: Duration,
     /// How long after the last frame for an unreachable peer connection attempts continue. A new frame resumes them.
     pub reconnect_for: Duration,
-    /// The limits of each peer's control queue. On overflow, the oldest frames are dropped.
+    /// The limits of each peer's control queue, and of its data queue. On overflow, the oldest frames are dropped.
     pub control_queue: QueueLimits,
     /// The limits of each peer's bulk queue. On overflow, the new frame is dropped.
     pub bulk_queue: QueueLimits,
@@ -182,6 +185,9 @@ struct Inner {
     addresses: RefCell<HashMap<NodeId, (String, Instant)>>,
     sources: RefCell<Sources>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
+    traffic: RefCell<traffic::Records>,
+    /// See [`Transport::longest_handshake_round_trip`].
+    handshake_round_trip: Cell<Duration>,
     /// See [`Transport::set_compared_peers`].
     compared_peers: RefCell<Vec<NodeId>>,
     random: RefCell<SmallRng>,
@@ -231,6 +237,8 @@ impl Transport {
             addresses: RefCell::default(),
             sources: RefCell::default(),
             links: RefCell::default(),
+            traffic: RefCell::default(),
+            handshake_round_trip: Cell::default(),
             compared_peers: RefCell::default(),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
             log_limiter: RefCell::default(),
@@ -277,11 +285,11 @@ impl Transport {
 
     /// Sets a node's address only if none is known or the known address has failed.
     pub fn suggest_address(&self, node: NodeId, address: impl Into<String>) {
-        // The address counts as failed if a connection attempt has failed on either channel. An older connection that
-        // is still open on the other channel does not prove that the address is valid.
+        // The address counts as failed if a connection attempt has failed on any channel. An older connection that
+        // is still open on another channel does not prove that the address is valid.
         let has_failed =
             |channel| self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.has_failed());
-        if has_failed(Channel::Control) || has_failed(Channel::Bulk) || self.address(node).is_none() {
+        if Channel::ALL.into_iter().any(has_failed) || self.address(node).is_none() {
             self.set_address(node, address);
         }
     }
@@ -295,7 +303,7 @@ impl Transport {
     /// Closes the connections to a node, drops its queued frames and forgets its address.
     pub fn forget(&self, node: NodeId) {
         self.inner.addresses.borrow_mut().remove(&node);
-        for channel in [Channel::Control, Channel::Bulk] {
+        for channel in Channel::ALL {
             if let Some(link) = self.inner.links.borrow_mut().remove(&(node, channel)) {
                 link.stop();
             }
@@ -355,6 +363,12 @@ impl Transport {
         self.inner.links.borrow().get(&(node, Channel::Control)).and_then(|link| link.round_trip())
     }
 
+    /// Returns the longest round trip that an outgoing handshake has seen, including the unfinished ones.
+    #[must_use]
+    pub fn longest_handshake_round_trip(&self) -> Duration {
+        self.inner.handshake_round_trip.get()
+    }
+
     /// Returns the number and total size of the frames queued for all peers.
     #[must_use]
     pub fn waiting(&self) -> (usize, usize) {
@@ -367,7 +381,19 @@ impl Transport {
         self.inner.connect(address, None, Channel::Control).await.map(|(_, peer)| peer.identity)
     }
 
+    /// Returns true if `node` may be sent frames on [`Channel::Data`]. They take the control connection instead if the
+    /// node runs an older release, or accepts no further connection.
+    fn has_data_channel(&self, node: NodeId) -> bool {
+        let links = self.inner.links.borrow();
+        if links.get(&(node, Channel::Control)).is_none_or(|link| link.version() < Channel::DATA_SINCE) {
+            return false;
+        }
+        let failed = links.get(&(node, Channel::Data)).filter(|link| link.has_failed());
+        failed.inspect(|link| link.keep_trying()).is_none()
+    }
+
     fn with_link(&self, to: NodeId, channel: Channel, act: impl FnOnce(&Link) -> SendResult) -> SendResult {
+        let channel = if channel == Channel::Data && !self.has_data_channel(to) { Channel::Control } else { channel };
         if let Some(link) = self.inner.links.borrow().get(&(to, channel)) {
             return act(link);
         }
@@ -412,8 +438,7 @@ impl Inner {
         if addresses.len() <= MAX_UNUSED_ADDRESSES {
             return;
         }
-        let is_used =
-            |node| [Channel::Control, Channel::Bulk].iter().any(|channel| links.contains_key(&(node, *channel)));
+        let is_used = |node| Channel::ALL.iter().any(|channel| links.contains_key(&(node, *channel)));
         let mut unused: Vec<_> =
             addresses.iter().map(|(node, (_, set_at))| (*set_at, *node)).filter(|(_, node)| !is_used(*node)).collect();
         unused.sort_unstable();
@@ -423,7 +448,7 @@ impl Inner {
     }
 
     fn for_links(&self, node: NodeId, action: impl Fn(&Link)) {
-        for channel in [Channel::Control, Channel::Bulk] {
+        for channel in Channel::ALL {
             if let Some(link) = self.links.borrow().get(&(node, channel)) {
                 action(link);
             }
@@ -467,6 +492,8 @@ impl Inner {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
         let refuse = |error| ConnectError::Handshake { address: address.to_owned(), error };
         socket::configure(stream.socket(), self.config.dead_after).map_err(io_error)?;
+        let round_trip = socket::round_trip(stream.socket()).map_or(Duration::ZERO, |time| time.minimum);
+        self.handshake_round_trip.update(|longest| longest.max(round_trip));
         if !self.gatekeeper.may_introduce_itself() {
             let refused = Refused::new(RefusedReason::Busy, HelloError::Unrecorded.to_string());
             return Err(refuse(HandshakeError::Refused(refused)));
@@ -511,6 +538,11 @@ impl Inner {
 /// every restart, and the gatekeeper reports any lasting cause itself.
 fn is_routine(refused: &Refused, extension: &Bytes) -> bool {
     refused.reason == RefusedReason::Busy && !extension.is_empty()
+}
+
+/// Returns the time to add to the timeout of a handshake with a peer at this distance.
+fn handshake_time(round_trip: Option<RoundTrip>) -> Duration {
+    RoundTrips::new([], round_trip.map_or(Duration::ZERO, |time| time.smoothed)).handshake_time()
 }
 
 /// Returns the rejection for an exceeded connection limit.

@@ -11,7 +11,7 @@ use scatter_wire::{ClientBody, Connection, ConnectionOptions, ReplyBody};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The timeout for one referral request, including connecting.
+/// The timeout for one referral request, including connecting, within one site.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Asks a random peer for the IP address of `node`, and records that address so that the next connection attempt tries
@@ -19,16 +19,19 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn find(inner: &Inner, node: NodeId) {
     let address = inner.address(node);
     let Some(name) = address.filter(|address| address.parse::<SocketAddr>().is_err()) else { return };
-    if let Ok(Some(socket)) = tokio::time::timeout(TIMEOUT, ask(inner, node)).await {
+    let chosen = {
+        let links = inner.links.borrow();
+        let peers = links.values().filter_map(|link| Some((link.remote_address()?, link.round_trip()?)));
+        peers.choose(&mut *inner.random.borrow_mut())
+    };
+    let Some((peer, round_trip)) = chosen else { return };
+    let timeout = TIMEOUT + super::handshake_time(Some(round_trip));
+    if let Ok(Some(socket)) = tokio::time::timeout(timeout, ask(inner, peer, node)).await {
         inner.sources.borrow_mut().record(node, &name, socket);
     }
 }
 
-async fn ask(inner: &Inner, node: NodeId) -> Option<SocketAddr> {
-    let peer = {
-        let links = inner.links.borrow();
-        links.values().filter_map(|link| link.remote_address()).choose(&mut *inner.random.borrow_mut())?
-    };
+async fn ask(inner: &Inner, peer: SocketAddr, node: NodeId) -> Option<SocketAddr> {
     let options = ConnectionOptions {
         cluster_name: inner.gatekeeper.identity().cluster_name,
         dialler: inner.config.dialler.clone(),

@@ -66,6 +66,57 @@ fn peer_that_acknowledges_stays_connected_while_busy_and_idle() {
 }
 
 #[test]
+fn data_gets_its_own_connection_if_the_peer_has_one() {
+    local(async {
+        let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
+        alice.knows(&bob);
+        alice.transport.send(BOB, Channel::Control, payload(0, 10));
+        bob.sink.count(Channel::Control, 1).await;
+        alice.transport.send(BOB, Channel::Data, payload(1, 1 << 20));
+        bob.sink.count(Channel::Data, 1).await;
+        assert_eq!(bob.sink.numbers(ALICE, Channel::Control), [0]);
+    });
+}
+
+#[test]
+fn data_takes_the_control_connection_to_an_older_peer_and_to_one_that_accepts_no_other() {
+    local(async {
+        for version in [Channel::DATA_SINCE - 1, Channel::DATA_SINCE] {
+            // The peer's listener closes after the first connection.
+            let alice = Node::start(ALICE, config());
+            let mut control = silent_peer(&alice, BOB, Channel::Control, version).await;
+            let failures = || alice.transport.metrics().connect_failures.get();
+            if version == Channel::DATA_SINCE {
+                alice.transport.send(BOB, Channel::Data, payload(1, 10));
+                until(|| failures() > 0).await;
+            }
+            alice.transport.send(BOB, Channel::Data, payload(2, 10));
+            let expected = [payload(0, 10).to_bytes(), payload(2, 10).to_bytes()].concat();
+            let mut received = vec![0; expected.len()];
+            control.read_exact(&mut received).await.expect("both frames");
+            assert_eq!(received, expected);
+            assert_eq!(failures() > 0, version == Channel::DATA_SINCE);
+        }
+    });
+}
+
+#[test]
+fn bytes_of_an_unfinished_frame_count_as_traffic_but_not_as_a_message() {
+    local(async {
+        let node = Node::start(ALICE, config());
+        let (mut peer, frame) = (raw_peer(&node, BOB, Channel::Control).await, payload(1, 64 << 10).to_bytes());
+        let traffic = || node.transport.traffic().get(&BOB).copied().unwrap_or_default();
+        peer.write_all(&frame[..32 << 10]).await.expect("written");
+        until(|| node.transport.metrics().bytes_received.get() == 32 << 10).await;
+        assert!(traffic().bytes_at.is_some() && traffic().message_at.is_none());
+        peer.write_all(&frame[32 << 10..]).await.expect("written");
+        node.sink.count(Channel::Control, 1).await;
+        assert_eq!(traffic().message_at, traffic().bytes_at);
+        assert!(node.transport.transfer_time(BOB) > Duration::ZERO);
+    });
+}
+
+#[test]
 fn new_boot_replaces_both_connections() {
     local(async {
         for channel in CHANNELS {

@@ -120,6 +120,7 @@ impl World {
         });
         target.flushed = flushed;
         self.directory.insert(id, host);
+        self.report_round_trips(host);
         self.nemesis.started(id, boot, nonce);
         self.note([2, host as u64, id.0], || format!("host {host} starts as node {id}, boot {boot}"));
         let flush_at = now + self.random.below(self.plan.speed.flush_interval);

@@ -32,16 +32,14 @@ impl Plan {
     /// Makes fsyncs or round trips slower than the default candidate timeout.
     fn slow_down(&mut self, random: &mut Random) {
         let usual = Config::default();
-        let mut heartbeat = usual.heartbeat;
         if random.permille(600) {
             self.speed.min_fsync = random.spread(140 * MILLISECOND, 400 * MILLISECOND);
             self.speed.fsync_jitter = random.spread(MILLISECOND, 100 * MILLISECOND);
         } else {
             let least = random.spread(60 * MILLISECOND, 250 * MILLISECOND);
             (self.quality.min_delay, self.quality.delay_jitter) = (least, least / 4);
-            heartbeat = Duration::from_nanos(least * 5 / 2);
         }
-        self.set_heartbeat(heartbeat);
+        self.set_heartbeat(usual.heartbeat);
         // An operation may queue behind the previous operation and behind the running fsync.
         let write =
             2 * (self.quality.min_delay + self.quality.delay_jitter + self.speed.min_fsync + self.speed.fsync_jitter);

@@ -75,13 +75,6 @@ fn shorten_lifetimes(plan: &mut Plan, random: &mut Random) {
         ..rules.settings.clone()
     };
     rules.gossip.suspect_for = Duration::from_millis(300);
-    // On a slow network, these timeouts would keep declaring live nodes dead. An operator has to raise them there.
-    let round_trip = Duration::from_nanos(2 * (plan.quality.min_delay + plan.quality.delay_jitter));
-    let gossip = &mut rules.gossip;
-    let factor = round_trip.div_duration_f64(gossip.probe_timeout).max(1.0);
-    for timeout in [&mut gossip.probe_timeout, &mut gossip.probe_period, &mut gossip.suspect_for] {
-        *timeout = timeout.mul_f64(factor);
-    }
     rules.period = random.spread(100 * MILLISECOND, SECOND / 4);
     plan.faults.extend(vec![Fault::Reclaim; plan.faults.len() / 4 + 1]);
 }

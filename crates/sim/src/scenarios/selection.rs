@@ -28,6 +28,7 @@ pub(crate) fn draw(plan: &mut Plan) {
             Scenario::RepeatedSplitAndMerge,
         ])),
         Profile::Busy => Some(Scenario::ExpiryUnderLoad),
+        Profile::Slow => Some(Scenario::RealNetwork),
         Profile::Snapshots if random.permille(300) => Some(Scenario::LaggingCandidate),
         _ => None,
     };

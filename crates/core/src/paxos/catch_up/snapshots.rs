@@ -43,6 +43,8 @@ pub(crate) struct Fetch {
     stragglers: usize,
     /// The time at which the request is retried.
     pub(crate) deadline: Instant,
+    /// The time of the last request for the awaited chunk.
+    asked_at: Instant,
     attempts: u32,
     /// The promised ballot when the transfer began.
     ballot: Ballot,
@@ -51,6 +53,22 @@ pub(crate) struct Fetch {
 }
 
 impl Fetch {
+    /// Returns the cursor of a request that keeps the sender's snapshot pinned without asking for a chunk.
+    fn keep_alive(&self) -> Option<Bytes> {
+        let base = self.cursor.clone().filter(|_| self.is_pipelined)?;
+        Some(WindowRequest::Keep { base }.to_cursor())
+    }
+
+    /// Returns true if the sender's data is arriving, so that a repeated request would probably send a chunk twice.
+    /// The data may belong to another group, so the wait ends before a membership change would give up. Without a
+    /// keep-alive, it ends before the sender unpins its snapshot.
+    fn may_be_arriving(&self, cx: &Context<'_>) -> bool {
+        let (now, timeout) = (cx.now.instant, cx.config.snapshot_timeout);
+        let limit = if self.keep_alive().is_some() { timeout * 2 } else { timeout * 2 / 3 };
+        let arrived_at = cx.network.bulk_until(self.from.node, self.asked_at);
+        now.since(self.asked_at) < limit && arrived_at > self.asked_at && now.since(arrived_at) < timeout / 8
+    }
+
     /// Treats the open request as timed out if `node` is the sender, so that another member can take over.
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
         if (self.from.node == node).or_bug(Bug::DownSenderAwaited, || false) {
@@ -288,9 +306,10 @@ impl ReplicaState {
             cursor: None,
             is_pipelined: false,
             storing: false,
-            window: Window::new(cx.now.instant, cx.config.election_min),
+            window: Window::new(cx.now.instant, cx.timeout(from.node, cx.config.election_min)),
             stragglers: 0,
             deadline: cx.now.instant,
+            asked_at: cx.now.instant,
             attempts: 0,
             ballot: self.promised,
             reservation: None,
@@ -308,7 +327,7 @@ impl ReplicaState {
     fn pull(&mut self, cx: &mut Context<'_>) {
         let timeout = cx.config.snapshot_timeout / 4;
         let Some(fetch) = &mut self.fetch else { return };
-        fetch.deadline = cx.now.instant.after(timeout);
+        (fetch.asked_at, fetch.deadline) = (cx.now.instant, cx.now.instant.after(cx.timeout(fetch.from.node, timeout)));
         let (from, snapshot, cursor) = (fetch.from, fetch.snapshot, fetch.cursor.clone());
         self.send(from, Message::SnapshotPull { snapshot, cursor }, cx);
     }
@@ -322,6 +341,14 @@ impl ReplicaState {
         }
         if fetch.storing {
             fetch.deadline = cx.now.instant.after(cx.config.snapshot_timeout);
+            return;
+        }
+        if fetch.may_be_arriving(cx) {
+            fetch.deadline = cx.now.instant.after(cx.config.snapshot_timeout / 4);
+            let (from, snapshot) = (fetch.from, fetch.snapshot);
+            if let Some(cursor) = fetch.keep_alive() {
+                self.send(from, Message::SnapshotPull { snapshot, cursor: Some(cursor) }, cx);
+            }
             return;
         }
         fetch.attempts += 1;
@@ -478,7 +505,7 @@ impl ReplicaState {
         }
         let Some(fetch) = &mut self.fetch else { return };
         let cursors = if let Some(after) = &piece.after {
-            fetch.deadline = now.after(cx.config.snapshot_timeout / 4);
+            (fetch.asked_at, fetch.deadline) = (now, now.after(cx.timeout(from.node, cx.config.snapshot_timeout / 4)));
             fetch.window.fill(after, fetch.is_pipelined && cx.grants_window(replica.group, from.node), now)
         } else {
             fetch.deadline = now.after(cx.config.snapshot_timeout);

@@ -23,6 +23,8 @@ pub(crate) struct Promises {
     accepted: BTreeMap<Slot, (Ballot, Entry)>,
     /// The highest reported decided slot, and the voter that reported it.
     pub(super) decided: (Slot, Option<ReplicaName>),
+    /// The time at which `Prepare` was sent.
+    asked_at: Instant,
 }
 
 impl Promises {
@@ -42,14 +44,21 @@ impl Promises {
 
 impl Replica {
     /// Promises the candidate's own ballot. `Prepare` is sent after the fsync, so no ballot is ever used twice.
-    pub(super) fn promise_own_ballot(&mut self, ballot: Ballot, ticket: Option<Ticket>, cx: &mut Context<'_>) {
+    /// `delay` is the part of the timeout that the distance to the voters requires.
+    pub(super) fn promise_own_ballot(
+        &mut self,
+        ballot: Ballot,
+        ticket: Option<Ticket>,
+        delay: Duration,
+        cx: &mut Context<'_>,
+    ) {
         if self.state.promise_refusal(ballot, ticket, cx).is_some() {
             self.step_down(None, cx);
             return;
         }
         self.state.promise(ballot, cx);
         let timeout = self.state.candidate_timeout(cx);
-        let timeout = cx.rng.duration_between(timeout, timeout * 2);
+        let timeout = cx.rng.duration_between(timeout, timeout * 2) + delay;
         let deadline = cx.now.instant.after(timeout);
         let (stage, behind) = (CampaignStage::Persisting, BTreeSet::new());
         self.role =
@@ -66,7 +75,7 @@ impl Replica {
     pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
         let ballot = Ballot { round: 1, node: self.state.name.node, incarnation: self.state.name.incarnation };
         if self.state.promise_refusal(ballot, None, cx).is_none() && self.state.is_voter() {
-            self.promise_own_ballot(ballot, None, cx);
+            self.promise_own_ballot(ballot, None, Duration::ZERO, cx);
         }
     }
 
@@ -83,7 +92,7 @@ impl Replica {
         {
             return;
         }
-        let mut promises = Promises { decided: (decided, None), ..Promises::default() };
+        let mut promises = Promises { decided: (decided, None), asked_at: cx.now.instant, ..Promises::default() };
         promises.add(name.node, decided, own);
         if ballot.round == 1 {
             // A child's first ballot skips phase 1, because no lower ballot exists.
@@ -100,6 +109,36 @@ impl Replica {
             }
         }
         self.consider_promises(cx);
+    }
+
+    /// Extends a campaign that has timed out, and returns true, while a voter's promise or the missing entries may
+    /// still be arriving. A new ballot would only make the voters send the same bytes again.
+    pub(super) fn await_arriving_promises(&mut self, cx: &mut Context<'_>) -> bool {
+        let (Role::Candidate(candidate), Some(known)) = (&mut self.role, &self.state.configuration) else {
+            return false;
+        };
+        let CampaignStage::Preparing(promises) = &candidate.stage else { return false };
+        let (decided, asked_at) = (self.state.decided, promises.asked_at);
+        let is_arriving = |voter: &ReplicaName| {
+            let alive_at = match promises.from.get(&voter.node) {
+                None => cx.network.alive_at(voter.node, asked_at),
+                Some(theirs) if *theirs > decided => cx.network.bulk_until(voter.node, asked_at),
+                Some(_) => asked_at,
+            };
+            alive_at > asked_at && cx.now.instant.since(alive_at) < cx.timeout(voter.node, cx.config.election_min)
+        };
+        let mut voters = self.state.others();
+        voters.retain(|other| self.state.is_in_quorum(other.node));
+        if !voters.iter().any(is_arriving).or_bug(Bug::ArrivingPromiseAbandoned, || false) {
+            return false;
+        }
+        candidate.deadline = cx.now.instant.after(cx.config.heartbeat);
+        // The pre-vote of a ballot that a voter has promised keeps that voter from campaigning.
+        let (ballot, ticket, configuration) = (candidate.ballot, candidate.ticket, known.version);
+        for voter in voters {
+            self.state.send(voter, Message::PreVote { ballot, configuration, decided, ticket }, cx);
+        }
+        true
     }
 
     pub(crate) fn on_promise(

@@ -4,6 +4,7 @@ use super::read_index::PendingReadIndex;
 use crate::config::ReadMode;
 use crate::durable::{BOOT_BITS, FIRST_BOOT_BITS};
 use crate::entry::{DiskSpace, Entry};
+use crate::network::Channel;
 use crate::paxos::progress::Progress;
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
@@ -52,6 +53,10 @@ pub(crate) struct Peer {
     /// The last slot and the size of each unacknowledged message.
     in_flight: VecDeque<(Slot, usize)>,
     pub(super) in_flight_bytes: usize,
+    /// The first slot that was sent while nothing was in flight.
+    sent_from: Slot,
+    /// The connection of the unacknowledged entries. They share one, because the member accepts no gaps.
+    pub(super) channel: Channel,
     /// The send time of the leader's last message before `next` was last moved back to resend entries. The leader
     /// ignores gaps reported in replies to that message or earlier ones, because the resend covers those gaps.
     pub(super) rewound: Instant,
@@ -108,6 +113,8 @@ impl Peer {
             last_read_request: 0,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            sent_from: next,
+            channel: Channel::Control,
             rewound: Instant(0),
             reading: false,
             failed_reads: 0,
@@ -147,7 +154,46 @@ impl Peer {
 
     /// Returns true if the member has replied within the minimum election timeout.
     pub(crate) fn has_replied_recently(&self, cx: &Context<'_>) -> bool {
-        cx.now.instant.since(self.replied_at) <= cx.config.election_min
+        !self.is_silent(cx.config.election_min, cx)
+    }
+
+    /// Returns true if the member has exceeded the timeout `configured`, as extended for its link.
+    pub(crate) fn is_silent(&self, configured: Duration, cx: &Context<'_>) -> bool {
+        cx.is_silent(self.name.node, self.replied_at, configured)
+    }
+
+    fn first_unacknowledged(&self) -> Slot {
+        if self.in_flight.is_empty() { self.next } else { self.sent_from.max(self.through.next()) }
+    }
+
+    /// Returns the first slot of an empty `Accept` on [`Channel::Control`]. That message can overtake the entries on
+    /// [`Channel::Data`], so it must not report them as sent.
+    pub(crate) fn heartbeat_slot(&self) -> Slot {
+        let overtakes = (self.channel == Channel::Data).or_bug(Bug::HeartbeatRevealsGap, || false);
+        if overtakes { self.first_unacknowledged() } else { self.next }
+    }
+
+    /// Returns true if `bytes` more in flight would delay the heartbeats on [`Channel::Control`].
+    pub(super) fn needs_data_channel(&self, bytes: usize, cx: &Context<'_>) -> bool {
+        let is_large = self.in_flight_bytes + bytes > cx.config.control_window_bytes;
+        self.channel == Channel::Data || is_large.or_bug(Bug::EntriesBlockHeartbeats, || false)
+    }
+
+    /// Moves the stream to [`Channel::Data`]. Returns true if small entries were in flight. They must be sent again,
+    /// because the entries after them could otherwise arrive first.
+    pub(super) fn switch_to_data_channel(&mut self) -> bool {
+        let resends = self.channel == Channel::Control && !self.in_flight.is_empty();
+        if resends {
+            self.next = self.first_unacknowledged();
+            self.forget_in_flight();
+        }
+        self.channel = Channel::Data;
+        resends
+    }
+
+    fn forget_in_flight(&mut self) {
+        self.in_flight.clear();
+        (self.in_flight_bytes, self.channel) = (0, Channel::Control);
     }
 
     /// Records a freshness request, which a follower sends to learn how stale its data can be. Without leases, a new
@@ -173,6 +219,9 @@ impl Peer {
     }
 
     pub(super) fn sent(&mut self, last: Slot, bytes: usize) {
+        if self.in_flight.is_empty() {
+            self.sent_from = self.next;
+        }
         self.next = last.next();
         self.in_flight.push_back((last, bytes));
         self.in_flight_bytes += bytes;
@@ -188,12 +237,14 @@ impl Peer {
             self.in_flight.pop_front();
             self.in_flight_bytes -= bytes;
         }
+        if self.in_flight.is_empty() {
+            self.channel = Channel::Control;
+        }
     }
 
     pub(super) fn rewind(&mut self, to: Slot, sent_at: Instant) {
         self.next = to.max(self.through.next());
         self.rewound = sent_at;
-        self.in_flight.clear();
-        self.in_flight_bytes = 0;
+        self.forget_in_flight();
     }
 }

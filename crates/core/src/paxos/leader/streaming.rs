@@ -1,8 +1,12 @@
 //! Log replication: streams entries to each member with flow control, and handles the acknowledgements.
+//!
+//! Small entries share [`Channel::Control`] with the heartbeats. Once a member has more in flight, its entries move to
+//! [`Channel::Data`] until it has acknowledged them all. Heartbeats and reads then overtake the entries.
 
 use crate::config::ReadMode;
 use crate::entry::{DiskSpace, Entry};
 use crate::message::Message;
+use crate::network::Channel;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica};
@@ -52,7 +56,9 @@ impl Leading<'_> {
         let mut sent = false;
         loop {
             let Some(peer) = self.leader.peers.get_mut(&node) else { return };
-            if peer.next > last || peer.in_flight_bytes >= cx.config.peer_window_bytes {
+            let has_space = cx.network.has_space(node, cx.config);
+            let is_full = peer.in_flight_bytes >= cx.config.peer_window_bytes;
+            if peer.next > last || is_full || peer.channel == Channel::Data && !has_space {
                 break;
             }
             let (name, first) = (peer.name, peer.next);
@@ -63,7 +69,7 @@ impl Leading<'_> {
                 let reads = !peer.reading && (peer.disk_space == DiskSpace::Enough || cx.now.instant >= peer.retry_at);
                 if first <= truncated && heartbeat {
                     self.state.send(name, Message::Truncated { through: truncated }, cx);
-                } else if first > truncated && reads {
+                } else if first > truncated && reads && has_space {
                     peer.reading = true;
                     self.state.read_log(name, first, cx);
                 }
@@ -75,9 +81,16 @@ impl Leading<'_> {
                 break;
             }
             let weight = entries.iter().map(Entry::weight).sum();
-            peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
-            self.send_accept(name, first, entries, cx);
-            sent = true;
+            if peer.needs_data_channel(weight, cx) {
+                if !has_space {
+                    break;
+                }
+                if peer.switch_to_data_channel() {
+                    continue;
+                }
+            }
+            sent |= peer.channel == Channel::Control;
+            self.send_entries(name, first, entries, use_reserve_through, cx);
             if self.is_joining(name) && self.state.member_name(node).is_none() {
                 // This `Accept` creates the learner. Announcing the snapshot now saves it the round trip of `CatchUp`.
                 self.state.send(name, Message::Truncated { through: truncated }, cx);
@@ -91,7 +104,7 @@ impl Leading<'_> {
             if !round && self.state.decided == last && peer.is_heartbeat_redundant(self.state.decided, cx.now.instant) {
                 return;
             }
-            let (name, first) = (peer.name, peer.next);
+            let (name, first) = (peer.name, peer.heartbeat_slot());
             // A silent member that the quorum does not need gets one heartbeat per election timeout.
             if !round
                 && cx.has_many_replicas
@@ -101,19 +114,51 @@ impl Leading<'_> {
             {
                 peer.backoff_until = cx.now.instant.after(cx.config.election_max);
             }
-            self.send_accept(name, first, Vec::new(), cx);
+            self.send_heartbeat(name, first, cx);
         }
     }
 
-    pub(crate) fn send_accept(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
+    /// Sends an empty `Accept` on [`Channel::Control`].
+    pub(crate) fn send_heartbeat(&mut self, to: ReplicaName, first: Slot, cx: &mut Context<'_>) {
         let use_reserve_through = self.reserve_slot_for(to.node, cx);
-        self.send_accept_with_reserve(to, first, entries, use_reserve_through, cx);
+        self.send_accept(Channel::Control, to, first, Vec::new(), use_reserve_through, cx);
+    }
+
+    /// Sends an empty `Accept` behind a member's entries on [`Channel::Data`], which reveals their loss.
+    pub(super) fn probe_data_channel(&mut self, node: NodeId, cx: &mut Context<'_>) {
+        let peer = self
+            .leader
+            .peers
+            .get(&node)
+            .filter(|peer| peer.channel == Channel::Data && cx.now.instant >= peer.backoff_until);
+        if let Some((name, next)) = peer.map(|peer| (peer.name, peer.next)).or_bug(Bug::LostDataUnnoticed, || None) {
+            self.send_accept(Channel::Data, name, next, Vec::new(), Slot(0), cx);
+        }
+    }
+
+    /// Sends the next entries of a member's stream.
+    fn send_entries(
+        &mut self,
+        to: ReplicaName,
+        first: Slot,
+        entries: Vec<Entry>,
+        use_reserve_through: Slot,
+        cx: &mut Context<'_>,
+    ) {
+        let Some(peer) = self.leader.peers.get_mut(&to.node) else { return };
+        let (weight, channel) = (entries.iter().map(Entry::weight).sum(), peer.channel);
+        peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
+        if channel == Channel::Data {
+            cx.network.on_sent(to.node, weight);
+        }
+        self.send_accept(channel, to, first, entries, use_reserve_through, cx);
     }
 
     /// Sends an `Accept`. A member whose disk is full must write the entries up to `use_reserve_through` into its disk
     /// reserve.
-    fn send_accept_with_reserve(
+    fn send_accept(
         &mut self,
+        channel: Channel,
         to: ReplicaName,
         first: Slot,
         entries: Vec<Entry>,
@@ -130,7 +175,7 @@ impl Leading<'_> {
             peer.reserve_from = first;
         }
         let leased = cx.config.read_mode == ReadMode::Lease && self.leader.leases;
-        let lease_nanos = if leased { crate::time::nanos(cx.config.lease) } else { 0 };
+        let lease_nanos = if leased { crate::time::nanos(cx.lease_for(to.node)) } else { 0 };
         let (ballot, sent_at) = (self.leader.ballot, self.leader.next_send_time(cx.now.instant));
         let accept = Message::Accept {
             ballot,
@@ -142,7 +187,7 @@ impl Leading<'_> {
             freshness_reply,
             use_reserve_through,
         };
-        self.state.send(to, accept, cx);
+        self.state.send_on(channel, to, accept, cx);
     }
 
     /// Continues a lagging member's stream with entries that were read from the log on disk.
@@ -167,9 +212,13 @@ impl Leading<'_> {
         if entries.is_empty() || peer.next != first {
             return;
         }
-        let weight = entries.iter().map(Entry::weight).sum();
-        peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
-        self.send_accept_with_reserve(to, first, entries, use_reserve_through, cx);
+        // Entries that cannot be sent now are read again later.
+        if peer.needs_data_channel(entries.iter().map(Entry::weight).sum(), cx)
+            && (!cx.network.has_space(to.node, cx.config) || peer.switch_to_data_channel())
+        {
+            return;
+        }
+        self.send_entries(to, first, entries, use_reserve_through, cx);
     }
 
     /// Records an acknowledgement. Returns false if it belongs to another ballot or to an unknown member.

@@ -126,7 +126,7 @@ impl Leading<'_> {
                 self.leader.change = Some(MembershipChange::new(None, add, remove, cx));
             }
         } else if leader != self.state.name.node && votes(leader) {
-            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            let deadline = cx.transfer_deadline(leader);
             self.leader.leader_transfer = Some(LeaderTransfer { request: None, to: leader, deadline });
         }
     }
@@ -293,7 +293,7 @@ impl Leading<'_> {
         let Some(at) = self.undelivered_commit().or_bug(Bug::WitnessRemovedEarly, || None) else { return false };
         match self.leader.peers.get(&node) {
             Some(peer) => {
-                let is_alive = cx.now.instant.since(peer.replied_at) <= silence;
+                let is_alive = !peer.is_silent(silence, cx);
                 peer.applied >= at && is_alive.or_bug(Bug::DeadWitnessKept, || true)
             }
             None => node == self.state.name.node && self.state.applied >= at,

@@ -1,17 +1,17 @@
 //! Tells the policies which learners a repair can use.
 
-use crate::config::Config;
 use crate::paxos::leader::{Leader, Peer};
 use crate::planted::{Bug, OrBug};
 use crate::policy::Replication;
 use crate::replica::ReplicaState;
 use crate::time::Instant;
 use crate::types::Slot;
+use std::time::Duration;
 
 impl Leader {
     /// See [`crate::node::Node::replication`].
-    pub(crate) fn replication(&self, state: &ReplicaState, now: Instant, config: &Config) -> Replication {
-        let is_recent = |at: Instant| now.since(at) <= config.election_max * 2;
+    pub(crate) fn replication(&self, state: &ReplicaState, now: Instant, election_timeout: Duration) -> Replication {
+        let is_recent = |at: Instant| now.since(at) <= election_timeout * 2;
         let has_data = |peer: &&Peer| {
             peer.applied >= state.last_range_change().max(Slot(1)) && peer.through >= state.log.truncated()
         };

@@ -50,7 +50,7 @@ impl Leading<'_> {
         if !members.will_hold_log(self.leader.applied_at, needs_full) {
             change.pauses_writes = false;
             self.probe_disks(change, cx);
-        } else if !change.pauses_writes && cx.now.instant.since(asked) > cx.config.election_min {
+        } else if !change.pauses_writes && cx.now.instant.since(asked) > cx.longest_timeout(cx.config.election_min) {
             change.asked = None;
         } else {
             let is_early = self.is_unsettled(configuration, cx) || !members.hold_log();
