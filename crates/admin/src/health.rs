@@ -61,7 +61,7 @@ struct Node {
     problem: Option<String>,
     /// The reason why the node is not ready.
     unready: Option<String>,
-    /// The node's report of a member that is too distant for its timeouts, with the settings to raise.
+    /// The timeouts to raise for a distant member. Only nodes of release 0.4.0 report any.
     short_timeouts: Option<serde_json::Value>,
     /// The departures that the node has observed, and its estimate of the repair time.
     lifetimes: Option<serde_json::Value>,
@@ -75,6 +75,15 @@ struct Node {
     feature_level: Option<u16>,
     /// The peers to which the node cannot send.
     broken_links: Vec<serde_json::Value>,
+    /// The nodes to which the node cannot forward requests directly.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    broken_forwarding: Vec<serde_json::Value>,
+    /// The elections that the node has recently started, by group.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    elections: Vec<serde_json::Value>,
+    /// The groups in which the node has known no leader for some time.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    leaderless: Vec<serde_json::Value>,
     /// The node's findings about rolled-back and copied disks.
     disk_findings: Vec<serde_json::Value>,
 }
@@ -148,6 +157,9 @@ async fn node_health(
             held_level: status.held_level,
             feature_level,
             broken_links: status.broken_links,
+            broken_forwarding: status.broken_forwarding,
+            elections: status.elections,
+            leaderless: status.leaderless,
             disk_findings: status.disk_findings,
         },
         last_backup,

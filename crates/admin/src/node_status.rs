@@ -46,6 +46,9 @@ pub(crate) struct NodeStatus {
     pub(crate) stalls: Vec<Stall>,
     pub(crate) held_level: Option<u16>,
     pub(crate) broken_links: Vec<serde_json::Value>,
+    pub(crate) broken_forwarding: Vec<serde_json::Value>,
+    pub(crate) elections: Vec<serde_json::Value>,
+    pub(crate) leaderless: Vec<serde_json::Value>,
     pub(crate) departed: Vec<String>,
     #[serde(deserialize_with = "crate::load::or_unknown")]
     load: Option<Load>,

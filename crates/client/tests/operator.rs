@@ -326,7 +326,7 @@ async fn doctor_compares_the_release_of_a_gateway_that_replies() {
 }
 
 #[tokio::test]
-async fn doctor_names_timeouts_that_suit_all_nodes() {
+async fn doctor_names_timeouts_that_suit_all_nodes_of_release_0_4() {
     let admin = Admin::start(&FOUR).await;
     admin.cluster.lock().health = Some(json!([
         { "id": "1", "short_timeouts": { "peer": "3", "round_trip_ms": 300,

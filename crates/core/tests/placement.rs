@@ -34,6 +34,7 @@ fn cluster() -> Vec<NodeHint> {
         degraded: false,
         free_disk_bytes: 1 << 40,
         settings: Some(Settings::default().shared()),
+        leader_zone: None,
         reported_at: Instant(1),
     };
     (0..6).map(hint).collect()
@@ -59,6 +60,7 @@ fn first_reason(hints: &[NodeHint], size: u64) -> Option<&'static str> {
         work_permille: 0,
         busy: None,
         replication: &Replication::default(),
+        lagging: &[],
         predecessor: itself,
         successor: itself,
         round_trips: &RoundTrips::default(),

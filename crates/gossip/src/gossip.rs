@@ -125,7 +125,7 @@ impl Gossip {
         let mut rng = Rng::new(seed);
         let swim = Swim::new(identity.clone(), &settings, rng.next());
         let mut nodes = NodeTable::new(identity, now);
-        nodes.set_own_profile(profile);
+        nodes.set_own_profile(Profile { flags: profile.flags.with_zone_choice(settings.zone_choice), ..profile });
         nodes.set_own_host(settings.host);
         nodes.set_own_settings(settings.announced);
         let mut gossip = Self {
@@ -219,7 +219,8 @@ impl Gossip {
     /// Sets this node's profile, and gossips the profile if it changed.
     pub fn set_profile(&mut self, now: Instant, profile: Profile) -> Result<(), StartError> {
         profile.check()?;
-        if self.nodes.set_own_profile(profile) && !self.left {
+        let flags = profile.flags.with_zone_choice(self.settings.zone_choice);
+        if self.nodes.set_own_profile(Profile { flags, ..profile }) && !self.left {
             self.publish_self(now);
         }
         Ok(())

@@ -4,7 +4,7 @@ use crate::identity::{Identity, MAX_ADDRESS_BYTES};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::codec_struct;
-use scatter_core::policy::{self, HostId, SharedSettings, Usage};
+use scatter_core::policy::{self, HostId, SharedSettings, Usage, ZoneChoice};
 use scatter_core::types::{FeatureLevel, NodeId};
 
 /// The maximum length of a zone name, in bytes.
@@ -31,6 +31,10 @@ impl Flags {
     pub const SETTINGS: Self = Self(1 << 6);
     /// The node is shutting down, and stays until its groups have demoted the voters that they can spare.
     pub const STOPPING: Self = Self(1 << 7);
+    /// The node prefers its own zone for leaders. Release 0.4.0 sets neither this flag nor the next one.
+    const PREFERS_OWN_ZONE: Self = Self(1 << 8);
+    /// The node prefers another zone for leaders.
+    const PREFERS_OTHER_ZONE: Self = Self(1 << 9);
 
     /// The bits from this position upwards hold the node's feature level minus `FeatureLevel::FIRST`.
     const LEVEL_BIT: u32 = 16;
@@ -48,6 +52,24 @@ impl Flags {
     pub fn with_level(self, level: FeatureLevel) -> Self {
         let state = self.0 & ((1 << Self::LEVEL_BIT) - 1);
         Self(state | u32::from(level.0.saturating_sub(FeatureLevel::FIRST.0)) << Self::LEVEL_BIT)
+    }
+
+    /// Returns the node's choice of a leader zone.
+    pub(crate) fn zone_choice(self) -> ZoneChoice {
+        match (self.has(Self::PREFERS_OWN_ZONE), self.has(Self::PREFERS_OTHER_ZONE)) {
+            (true, false) => ZoneChoice::Own,
+            (false, true) => ZoneChoice::Other,
+            (false, false) | (true, true) => ZoneChoice::Unset,
+        }
+    }
+
+    /// Returns these flags with the one that announces `choice`.
+    pub(crate) const fn with_zone_choice(self, choice: ZoneChoice) -> Self {
+        match choice {
+            ZoneChoice::Unset => self,
+            ZoneChoice::Own => self.with(Self::PREFERS_OWN_ZONE),
+            ZoneChoice::Other => self.with(Self::PREFERS_OTHER_ZONE),
+        }
     }
 
     /// True if all of `flags` are set.

@@ -48,6 +48,7 @@ fn hint(node: &Node, capacity: u64, aliases: &BTreeMap<HostId, HostId>) -> NodeH
         zone: node.profile().map(|profile| canonical(&profile.zone)).unwrap_or_default(),
         host: node.host_report().map(HostReport::host).map(|typed| aliases.get(&typed).copied().unwrap_or(typed)),
         settings: node.settings_report().map(|report| report.settings.policy),
+        leader_zone: node.profile().map(|profile| profile.flags.zone_choice()),
         round_trips: trips
             .iter()
             .map(|trip| (canonical(&trip.zone), Duration::from_micros(trip.micros.into())))
@@ -108,6 +109,21 @@ mod tests {
         assert_eq!(gossip.node_hints(1)[1].free_disk_bytes, 0);
         learn_profile(&mut gossip, 1);
         assert_eq!(gossip.node_hints(1)[1].free_disk_bytes, 9);
+    }
+
+    #[test]
+    fn the_zone_choice_is_in_every_own_profile_and_unset_in_that_of_an_older_release() {
+        use scatter_core::policy::ZoneChoice;
+        for zone_choice in [ZoneChoice::Unset, ZoneChoice::Own, ZoneChoice::Other] {
+            let (own, settings) = (Identity::new(NodeId(1), 1, "a:1"), Settings { zone_choice, ..Settings::default() });
+            let mut gossip = Gossip::new(own, Profile::default(), settings, 1, NOW).unwrap();
+            let choices = |gossip: &Gossip| Vec::from_iter(gossip.node_hints(1).iter().map(|hint| hint.leader_zone));
+            observe_peer(&mut gossip, 1);
+            assert_eq!(choices(&gossip), [Some(zone_choice), None]);
+            gossip.set_profile(NOW, Profile { flags: Flags::DRAINING, ..Profile::default() }).unwrap();
+            learn_profile(&mut gossip, 1);
+            assert_eq!(choices(&gossip), [Some(zone_choice), Some(ZoneChoice::Unset)]);
+        }
     }
 
     #[test]

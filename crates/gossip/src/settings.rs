@@ -1,7 +1,7 @@
 //! Gossip settings and their validation.
 
 use crate::wire::MAX_DATAGRAM_BYTES;
-use scatter_core::policy::HostId;
+use scatter_core::policy::{HostId, ZoneChoice};
 use std::time::Duration;
 
 /// The minimum of [`Settings::datagram_bytes`]: the largest SWIM packet plus a small margin.
@@ -15,6 +15,8 @@ pub struct Settings {
     pub host: Option<HostId>,
     /// The settings that this node announces to the nodes with [`crate::Flags::SETTINGS`].
     pub announced: Option<crate::Announced>,
+    /// The choice of a leader zone, which the engine adds to the flags of this node's profile.
+    pub zone_choice: ZoneChoice,
     /// The interval between probes. A probed node becomes a suspect if no ack arrives within the interval.
     pub probe_period: Duration,
     /// How long to wait for a direct ack before requesting indirect probes. Must be less than half of `probe_period`,
@@ -52,6 +54,7 @@ impl Default for Settings {
         Self {
             host: None,
             announced: None,
+            zone_choice: ZoneChoice::Unset,
             probe_period: Duration::from_secs(1),
             probe_timeout: Duration::from_millis(300),
             indirect_probes: 3,

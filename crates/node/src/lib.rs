@@ -43,7 +43,7 @@
 //!
 //! - Startup: [`settings`], [`memory`] (the memory budget), [`boot`] (recovery) and [`advertise`] (address detection).
 //! - Cluster management: [`peer_admission`], [`gossip`], [`policy_runner`] and [`admin_plans`] (checks and dry runs).
-//! - Observability: [`status`], [`metrics`], [`request_trace`], [`timeouts`] and [`resources`] (load measurement).
+//! - Observability: [`status`], [`metrics`], [`request_trace`], [`elections`] and [`resources`] (load measurement).
 
 mod absence_file;
 pub mod admin_plans;
@@ -57,6 +57,7 @@ pub mod checks;
 pub mod clock;
 pub mod disk_reads;
 pub mod driver;
+pub mod elections;
 pub mod events;
 pub mod gossip;
 mod host_limits;
@@ -79,6 +80,5 @@ pub mod settings;
 pub mod status;
 pub mod storage;
 mod thread_pool;
-pub mod timeouts;
 pub mod transport;
 pub mod watchdog;

@@ -163,6 +163,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     metrics::register_transport(&registry, transport)?;
     register_client(&registry, &client)?;
     tokio::spawn(apply.clone().run_backfills(client.clone()));
+    tokio::spawn(status::watch_forwarding(serving.clone(), client.clone()));
     tokio::spawn({
         let (sending, inbox) = (resolver_calls::run(calls, apply.clone(), start_client), inbox.clone());
         async move {

@@ -146,6 +146,7 @@ impl Host for LocalHost<'_> {
             session_permille: replica.stats.session_permille.load(Ordering::Relaxed),
             busy: self.node.busy(group),
             replication: self.node.replication(group),
+            lagging: self.node.lagging(group),
             neighbour_loads: self.node.neighbour_loads(group, self.now),
         })
     }

@@ -296,8 +296,6 @@ pub struct NodeView {
     pub queues: Queues,
     /// The round-trip time to each connected peer.
     pub round_trips: BTreeMap<NodeId, Duration>,
-    /// Set if a member of a local group is too distant for the consensus timeouts.
-    pub short_timeouts: Option<crate::timeouts::ShortTimeouts>,
     /// The observed lifetimes of other nodes, once this node belongs to a cluster.
     pub lifetimes: Option<crate::lifetimes::LifetimeReport>,
     /// Set while the node is much slower than its peers.
@@ -355,6 +353,10 @@ pub struct ServingState {
     routes: RwLock<RoutingTable>,
     /// The recent policy decisions.
     pub policies: Mutex<DecisionLog>,
+    /// The node's recent campaigns, and its replicas without a leader.
+    pub elections: Mutex<crate::elections::Elections>,
+    /// The live nodes to which the client that forwards requests cannot connect, each with the reason.
+    pub broken_forwarding: ArcSwap<BTreeMap<NodeId, String>>,
     /// The node's metric counters.
     pub counts: NodeCounts,
     /// The cluster's last complete backup.
@@ -395,6 +397,8 @@ impl ServingState {
             former_addresses: ArcSwap::default(),
             routes: RwLock::new(RoutingTable::new(MAX_NODE_ROUTES)),
             policies: Mutex::default(),
+            elections: Mutex::default(),
+            broken_forwarding: ArcSwap::default(),
             counts,
             last_backup: Latest::default(),
             last_restore_point: Latest::default(),

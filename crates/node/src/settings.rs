@@ -161,6 +161,7 @@ pub struct PolicySection {
     pub share: bool,
     pub latency: bool,
     pub proximity: bool,
+    pub leader_zone: String,
     pub target_size: usize,
     pub min_size: usize,
     pub max_size: usize,
@@ -309,6 +310,10 @@ impl Settings for NodeSettings {
         within("policy.merge_operations_per_second", policy.merge_operations_per_second, 0..=max)?;
         if let Err(error) = self.policies().policy.check() {
             return Err(InvalidSetting { key: "policy", problem: error.to_string() });
+        }
+        if policy.leader_zone.len() > scatter_gossip::MAX_ZONE_BYTES {
+            let problem = format!("must be at most {} bytes long", scatter_gossip::MAX_ZONE_BYTES);
+            return Err(InvalidSetting { key: "policy.leader_zone", problem });
         }
         if self.cluster.name.is_empty() || self.cluster.name.len() > 64 {
             return Err(InvalidSetting { key: "cluster.name", problem: "must be 1 to 64 bytes long".to_owned() });
@@ -467,6 +472,7 @@ impl NodeSettings {
         let replace_dead_after = Duration::from_millis(policy.replace_dead_after_ms);
         let settings = policy::Settings {
             switches,
+            leader_zone: policy::canonical(&policy.leader_zone),
             target_size: policy.target_size,
             min_size: policy.min_size,
             max_size: policy.max_size,
@@ -515,6 +521,7 @@ impl NodeSettings {
                 drift_ppm: self.consensus.clock_drift_ppm,
                 canonical_host: HostId::of(&policy::canonical(&self.host())).map(|host| host.0),
             }),
+            zone_choice: self.policies().policy.zone_choice(&self.node.zone),
             max_groups: self.gossip.max_groups,
             probe_period,
             // Leave enough of the period for indirect probes.
@@ -614,6 +621,7 @@ pub(crate) mod tests {
             settings.check().expect_err("invalid settings").key
         };
         assert_eq!(sample().check().map_err(|wrong| wrong.key), Ok(()));
+        assert_eq!(refused(|policy| policy.leader_zone = "z".repeat(129)), "policy.leader_zone");
         assert_eq!(refused(|policy| policy.min_size = 9), "policy.min_size");
         assert_eq!(refused(|policy| policy.target_size = MAX_MEMBERS + 1), "policy.target_size");
         assert_eq!(refused(|policy| policy.max_size = policy.target_size - 1), "policy.max_size");

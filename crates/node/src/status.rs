@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use scatter_auth::Permission;
+use scatter_client::Client;
 use scatter_core::degradation::{Degraded, Resource};
 use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::RecoveryRecord;
@@ -17,6 +18,7 @@ use scatter_core::types::{FeatureLevel, GroupId, NodeId};
 use scatter_service::http::Routes;
 use scatter_wire::Identity;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,6 +26,12 @@ use std::time::{Duration, Instant};
 /// The minimum load of a replica that is searched for a hot spot, in thousandths of the node's capacity. Skipping the
 /// other replicas bounds the cost of a status request.
 const HOT_SPOT_FROM_PERMILLE: u64 = 100;
+
+/// The maximum length of the lists `elections`, `leaderless` and `broken_forwarding`.
+const MAX_LISTED: usize = 32;
+
+/// The interval at which the status learns of the forwarding client's broken links.
+const FORWARDING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings that the status shows.
 #[derive(Clone, Default, Debug)]
@@ -120,7 +128,7 @@ pub fn paths() -> Value {
             },
             "short_timeouts": {
                 "type": ["object", "null"],
-                "description": "A `peer` too distant for the timeouts, its `round_trip_ms`, and `settings` that suit.",
+                "description": "Always null, because timeouts follow the round trip. Release 0.4.0 gave advice here.",
             },
             "lifetimes": {
                 "type": ["object", "null"],
@@ -159,6 +167,15 @@ pub fn paths() -> Value {
         json!({ "type": "object", "description": "The settings that should be equal on all nodes, by key." });
     schema["properties"]["incoming"] =
         json!({ "type": "integer", "description": "The number of replicas that the node is receiving." });
+    for (name, description) in [
+        ("elections", "Campaigns in 10 minutes: `group`, `ballots`, `won`, `first_ago_ms` and `last_ago_ms`."),
+        ("leaderless", "Each `group` whose local replica has known no leader for `for_ms`, at least 5 s."),
+        ("broken_forwarding", "Each `node` to which this node cannot forward requests directly, with a `text`."),
+    ] {
+        schema["properties"][name] = json!({
+            "type": "array", "items": { "type": "object" }, "maxItems": MAX_LISTED, "description": description,
+        });
+    }
     json!({ "/v1/status": { "get": {
         "summary": "Returns the status of this node and its replicas.",
         "responses": { "200": {
@@ -260,15 +277,13 @@ pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>
         "up_ms": u64::try_from(serving.since.elapsed().as_millis()).unwrap_or(u64::MAX),
         "problem": view.problem,
         "degraded": view.degraded.map(degraded),
-        "short_timeouts": view.short_timeouts,
+        "short_timeouts": null,
         "lifetimes": view.lifetimes,
         "unready": ready(serving).err(),
         "stalls": stalls(serving, identity.node),
         "held_level": serving.settings.held_level.map(|level| level.0),
         "departed": names(&view.departed),
-        "broken_links": Vec::from_iter(view.broken_links.iter().map(|(node, text)| {
-            json!({ "node": node.to_string(), "text": text })
-        })),
+        "broken_links": broken_links(&view.broken_links),
         "lost_seeds": view.lost_seeds,
         "disk_findings": view.disk_findings,
         "security": serving.guard.problems(),
@@ -277,7 +292,24 @@ pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>
     status["replicas"] = replicas.into();
     status["settings"] = serving.settings.common.clone();
     status["incoming"] = view.load.incoming.into();
+    status["broken_forwarding"] = broken_links(&serving.broken_forwarding.load());
+    let (elections, now) = (serving.elections.lock(), crate::clock::instant());
+    status["elections"] = json!(elections.campaigns(now, MAX_LISTED));
+    status["leaderless"] = json!(elections.leaderless(now, MAX_LISTED));
     status
+}
+
+fn broken_links(links: &BTreeMap<NodeId, String>) -> Value {
+    links.iter().map(|(node, text)| json!({ "node": node.to_string(), "text": text })).collect()
+}
+
+/// Copies the broken links of the `client` that forwards requests into the status, until the task is dropped.
+pub async fn watch_forwarding(serving: Arc<ServingState>, client: Client) {
+    loop {
+        tokio::time::sleep(FORWARDING_INTERVAL).await;
+        let links = client.broken_links().into_iter().take(MAX_LISTED).map(|(node, link)| (node, link.to_string()));
+        serving.broken_forwarding.store(Arc::new(links.collect()));
+    }
 }
 
 fn load(load: &NodeLoad) -> Value {

@@ -182,6 +182,7 @@ impl Host for SimulatedHost<'_> {
             bytes: state.estimated_bytes(),
             session_permille: applier.machine(group)?.transactions().sessions().fill_permille(),
             replication: node.replication(group),
+            lagging: node.lagging(group),
             busy: node.busy(group),
             neighbour_loads: node.neighbour_loads(group, self.now),
         })

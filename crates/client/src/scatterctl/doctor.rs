@@ -5,6 +5,7 @@ mod degraded;
 mod disk_copies;
 mod domains;
 mod founders;
+mod leaders;
 mod lifetimes;
 mod links;
 mod load;
@@ -60,6 +61,8 @@ const WARNING_KINDS: &[&str] = &[
     placement::BLOCKED_KIND,
     placement::SETTINGS_KIND,
     founders::KIND,
+    leaders::ELECTIONS_KIND,
+    leaders::ZONE_KIND,
     lifetimes::KIND,
     releases::KIND,
     releases::HELD_KIND,
@@ -164,6 +167,7 @@ async fn examine(
     replicas::check(groups, statuses, findings);
     disk_copies::check(statuses, findings);
     links::check(&health, findings);
+    leaders::check_reachability(groups, statuses, findings);
     links::check_gateway(connections, findings).await;
     check_disks(statuses, findings);
     check_clocks(statuses, findings);
@@ -171,6 +175,8 @@ async fn examine(
     check_group_sizes(groups, statuses, findings);
     *notes = load::notes(nodes, statuses);
     degraded::check(nodes, notes);
+    leaders::check_elections(statuses, notes);
+    leaders::check_zone(nodes, statuses, notes);
     check_fault_tolerance(&ring, findings, notes);
     replicas::check_overdue(statuses, notes);
     releases::check_held_level(statuses, notes);

@@ -128,6 +128,29 @@ impl Node {
         found.unwrap_or_default()
     }
 
+    /// Returns the followers of a group that this node leads that are silent, are being rebuilt, or have not been sent
+    /// all decided entries. A leadership transfer to one of them would block writes until it has caught up.
+    #[must_use]
+    pub fn lagging(&self, group: GroupId) -> Vec<NodeId> {
+        let (Some(replica), now) = (self.replicas.get(&group), self.now.instant) else { return Vec::new() };
+        let peers = replica.as_leader().into_iter().flat_map(|leader| leader.peers.values());
+        let lagging = peers.filter(|peer| {
+            let is_silent = now.since(peer.replied_at) > (self.config.election_max + peer.round_trip) * 2;
+            is_silent || now < peer.rebuilds_until || peer.next <= replica.state.decided
+        });
+        lagging.map(|peer| peer.name.node).collect()
+    }
+
+    /// Returns the ballot for which the local replica campaigns because it has lost its leader. A leadership transfer,
+    /// the first ballot of a group and a pre-vote do not count.
+    #[must_use]
+    pub fn campaign(&self, group: GroupId) -> Option<Ballot> {
+        let replica = self.replicas.get(&group)?;
+        let Role::Candidate(candidate) = &replica.role else { return None };
+        let is_unplanned = candidate.ticket.is_none() && candidate.ballot.round > 1;
+        (is_unplanned && candidate.ballot == replica.state.promised).then_some(candidate.ballot)
+    }
+
     /// Returns the reported loads of the predecessor and successor of a group that this node leads. A load is `None` if
     /// the report is too old or does not refer to the neighbour's current range.
     #[must_use]

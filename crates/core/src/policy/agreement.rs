@@ -1,6 +1,6 @@
 //! Combines the settings of all live nodes, so that one node's settings cannot weaken the groups that it leads.
 
-use super::{Health, NodeHint, Settings};
+use super::{Health, NodeHint, Settings, canonical};
 use crate::codec_struct;
 use crate::group::state::MAX_MEMBERS;
 use crate::planted::{Bug, OrBug};
@@ -33,6 +33,28 @@ codec_struct!(SharedSettings {
     demotes
 });
 
+/// A node's [`Settings::leader_zone`], relative to its own zone. Each node gossips its own.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum ZoneChoice {
+    /// The node prefers no zone, or its release lacks the setting.
+    #[default]
+    Unset,
+    /// The node prefers its own zone.
+    Own,
+    /// The node prefers another zone.
+    Other,
+}
+
+/// Returns the leader zone on which the nodes agree. All of them derive it from the same hints, so that no two leaders
+/// pass a group back and forth. There is none while a node that is not dead would move leaders elsewhere.
+fn leader_zone(hints: &[NodeHint]) -> Option<&str> {
+    let live = hints.iter().filter(|hint| !matches!(hint.health, Health::Dead { .. }));
+    let mut choices = live.filter_map(|hint| Some((hint.zone.as_str(), hint.leader_zone?)));
+    let (chosen, _) = choices.clone().find(|(_, choice)| *choice == ZoneChoice::Own)?;
+    let expected = |zone: &str| if zone == chosen { ZoneChoice::Own } else { ZoneChoice::Other };
+    choices.all(|(zone, choice)| choice == expected(zone)).then_some(chosen)
+}
+
 /// Returns how many of a group's `size` voters the node of `hint` may want to keep.
 pub(super) fn kept_voters(hint: &NodeHint, size: usize) -> usize {
     match hint.settings {
@@ -59,6 +81,18 @@ impl Settings {
         }
     }
 
+    /// Returns the choice that a node in `zone` gossips. A node that may not move leaders prefers no zone.
+    #[must_use]
+    pub fn zone_choice(&self, zone: &str) -> ZoneChoice {
+        if self.leader_zone.is_empty() || !self.switches.leaders {
+            ZoneChoice::Unset
+        } else if self.leader_zone == canonical(zone) {
+            ZoneChoice::Own
+        } else {
+            ZoneChoice::Other
+        }
+    }
+
     /// Returns the settings by which the node `own` acts. A setting takes the safest value of any live node, or the
     /// median if both extremes do harm.
     #[must_use]
@@ -79,6 +113,9 @@ impl Settings {
         agreed.replace_dead_after = Duration::from_millis(median(&all, |shared| shared.replace_after_ms));
         agreed.reserved_disk_bytes = median(&all, |shared| shared.reserved_bytes);
         agreed.demotes = median(&all, |shared| shared.demotes);
+        if !self.leader_zone.is_empty() {
+            agreed.leader_zone = leader_zone(hints).unwrap_or_default().to_owned();
+        }
         let knows_most = 2 * all.len() > peers().count() + 1;
         if !knows_most {
             // Balancing pauses with the proximity policy, because it would undo that policy's placement.

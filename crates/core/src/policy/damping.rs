@@ -44,6 +44,10 @@ pub enum Condition {
     Idle,
     /// This node leads more groups than another member's node.
     TopHeavy,
+    /// The leader is outside the leader zone, and a voter in that zone is ready to lead.
+    OutsideZone,
+    /// The group has no voter in the leader zone.
+    NoVoterInZone,
     /// Another member has a shorter round trip to a majority than the leader has.
     DistantLeader,
     /// Moving a replica would shorten the round trip to a majority.

@@ -1,5 +1,6 @@
 //! The round-trip times between zones, combined from the gossip hints of all nodes.
 
+use super::Settings;
 use super::nodes::{Health, NodeHint};
 use crate::paxos::quorum::majority_of;
 use std::collections::BTreeMap;
@@ -35,8 +36,9 @@ impl Distances {
 
     /// Returns the round trip from the best placed member to a majority, given each member's zone. A group that is
     /// still growing is judged by the majority of `target_size`. Returns `None` if any round trip is unknown.
-    pub(super) fn to_majority(&self, members: &[&str], target_size: usize) -> Option<Duration> {
-        let majority = majority_of(members.len().max(target_size)).min(members.len());
+    /// A member in the leader zone counts as the best placed one.
+    pub(super) fn to_majority(&self, members: &[&str], settings: &Settings) -> Option<Duration> {
+        let majority = majority_of(members.len().max(settings.target_size)).min(members.len());
         let from = |leader: usize| {
             let to = |member: usize| match member == leader {
                 true => Some(Duration::ZERO),
@@ -46,7 +48,10 @@ impl Distances {
             round_trips.sort_unstable();
             Some(round_trips[majority - 1])
         };
-        // `None` sorts before all durations.
-        (0..members.len()).map(from).min()?
+        match members.iter().position(|zone| settings.is_leader_zone(zone)) {
+            Some(leader) => from(leader),
+            // `None` sorts before all durations.
+            None => (0..members.len()).map(from).min()?,
+        }
     }
 }

@@ -109,6 +109,8 @@ pub struct GroupFacts<'a> {
     pub busy: Option<Busy>,
     /// The state of the learners and of the membership change.
     pub replication: &'a Replication,
+    /// The voters that could not take over the leadership at once.
+    pub lagging: &'a [NodeId],
     /// The previous group on the ring.
     pub predecessor: Neighbour<'a>,
     /// The next group on the ring.

@@ -23,6 +23,8 @@ pub struct LedGroup {
     pub busy: Option<Busy>,
     /// The state of the learners and of the membership change.
     pub replication: Replication,
+    /// The voters that could not take over the leadership at once.
+    pub lagging: Vec<NodeId>,
     /// The loads that the leaders of the predecessor and the successor reported.
     pub neighbour_loads: [Option<GroupLoad>; 2],
 }

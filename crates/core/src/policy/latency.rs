@@ -5,10 +5,12 @@
 //! uses the gossiped times between their zones. Leadership moves only if the gain reaches a configured margin.
 //! [`super::load`] never moves leadership to a member that is slower by that margin, so the two policies do not undo
 //! each other's moves.
+//!
+//! If there is a leader zone, the policy only chooses among the voters outside it, while no voter inside is ready.
 
 use super::damping::{Condition, Damping};
 use super::roster::{Roster, Voter};
-use super::{Action, Proposal, Reason, Settings, Situation};
+use super::{Action, Proposal, Reason, Settings, Situation, leader_zone};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::time::Duration;
@@ -36,11 +38,19 @@ pub(super) fn is_gain(settings: &Settings, from: Duration, to: Duration) -> bool
     !gain.is_zero() && gain >= settings.latency_gain.max(part)
 }
 
+fn is_in_leader_zone(situation: &Situation<'_>, node: NodeId) -> bool {
+    situation.hint(node).is_some_and(|hint| situation.settings.is_leader_zone(&hint.zone))
+}
+
 /// Returns true if this policy would not move leadership away from `node`.
 pub(super) fn is_near(situation: &Situation<'_>, roster: &Roster<'_>, node: NodeId) -> bool {
     let able = roster.voters.iter().filter(|voter| voter.may_lead()).map(Voter::node).chain([situation.own.node]);
-    let least = able.filter_map(|node| cost(situation, roster, node)).min();
-    least.zip(cost(situation, roster, node)).is_none_or(|(least, there)| !is_gain(situation.settings, there, least))
+    let outside = able.filter(|node| !is_in_leader_zone(situation, *node));
+    let least = outside.filter_map(|node| cost(situation, roster, node)).min();
+    is_in_leader_zone(situation, node)
+        || least
+            .zip(cost(situation, roster, node))
+            .is_none_or(|(least, there)| !is_gain(situation.settings, there, least))
 }
 
 pub(super) fn propose(
@@ -50,9 +60,11 @@ pub(super) fn propose(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
-    let here = cost(situation, roster, own.node);
+    let applies = !settings.is_leader_zone(&own.zone) && leader_zone::ready_voters(situation, roster).is_empty();
+    let here = cost(situation, roster, own.node).filter(|_| applies);
     let able = roster.voters.iter().filter(|voter| voter.may_lead()).map(Voter::node);
-    let costs = able.filter_map(|node| Some((cost(situation, roster, node)?, node)));
+    let outside = able.filter(|node| !is_in_leader_zone(situation, *node));
+    let costs = outside.filter_map(|node| Some((cost(situation, roster, node)?, node)));
     let best = here.zip(costs.min()).filter(|(here, (there, _))| is_gain(situation.settings, *here, *there));
     if !memory.has_held(Condition::DistantLeader, best.is_some(), settings.damping, now, rng) {
         return None;

@@ -16,7 +16,7 @@ use super::nodes::BUSY_PERMILLE;
 use super::placement::{may_align, weakens};
 use super::roster::{Roster, Voter};
 use super::spread::{blocked_relief, migrate, spread_leaders};
-use super::{Action, Proposal, Reason, Situation};
+use super::{Action, Proposal, Reason, Situation, leader_zone};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, KeyRange, Position};
 use crate::rng::Rng;
@@ -54,6 +54,7 @@ pub(super) fn propose(
     if switches.migrate {
         proposals
             .extend(migrate(situation, roster, memory, may_draw, rng).or_else(|| blocked_relief(situation, roster)));
+        proposals.extend(leader_zone::add_voter(situation, roster, memory, rng));
     }
     if switches.repartition {
         proposals.extend(repartition(situation, roster, memory, rng));

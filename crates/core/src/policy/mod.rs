@@ -21,6 +21,8 @@
 //! 3. [`proximity`] moves replicas so that a majority is close together. It is off by default.
 //! 4. [`latency`] moves leadership to a member with short round trips.
 //!
+//! If the settings prefer a zone for leaders, `leader_zone.rs` narrows the choices of these policies.
+//!
 //! Measured load is balanced per node, not per group: `plan.rs` divides the node's groups among less busy nodes, and
 //! `balancer.rs` decides when to do so. [`Runner`] drives both the per-group policies and this per-node balancing, in
 //! the real node and in the simulator. It also moves all leaderships off a degraded node (`eviction.rs`).
@@ -44,6 +46,7 @@ mod eviction;
 mod facts;
 mod host;
 pub mod latency;
+mod leader_zone;
 mod learners;
 pub mod load;
 pub mod loss;
@@ -64,7 +67,7 @@ mod surplus;
 mod traffic;
 
 pub use absence::{Absence, AbsenceRecords, Absences};
-pub use agreement::SharedSettings;
+pub use agreement::{SharedSettings, ZoneChoice};
 pub use balancer::Blocked;
 pub use budget::{Budget, Cost};
 pub use capacity::MAX_MEMBER_SETS;

@@ -2,7 +2,7 @@
 
 use super::distances::Distances;
 use super::surplus::Shares;
-use super::{Absence, AbsenceRecords, Action, Settings, SharedSettings};
+use super::{Absence, AbsenceRecords, Action, Settings, SharedSettings, ZoneChoice};
 use crate::codec_struct;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -97,6 +97,8 @@ pub struct NodeHint {
     pub free_disk_bytes: u64,
     /// The node's settings. `None` if they have not arrived yet, or if the node runs release 0.3.0.
     pub settings: Option<SharedSettings>,
+    /// The node's choice of a leader zone. `None` if the node's zone has not arrived yet.
+    pub leader_zone: Option<ZoneChoice>,
     /// The time at which the hint was reported.
     pub reported_at: Instant,
 }
@@ -165,6 +167,7 @@ impl NodeHint {
 pub struct Nodes {
     hints: Vec<NodeHint>,
     lost: AbsenceRecords,
+    shed_load: BTreeSet<NodeId>,
     labels: Labels,
     fewest_replicas: Option<u32>,
     fewest_bytes: Option<u64>,
@@ -189,6 +192,15 @@ impl Nodes {
     /// Records which members are due for replacement according to [`super::Absences`].
     pub(super) fn with_lost(self, lost: AbsenceRecords) -> Self {
         Self { lost, ..self }
+    }
+
+    /// Records which nodes of the leader zone have recently shed load.
+    pub(super) fn with_shed_load(self, shed_load: BTreeSet<NodeId>) -> Self {
+        Self { shed_load, ..self }
+    }
+
+    pub(super) fn has_shed_load(&self, node: NodeId) -> bool {
+        self.shed_load.contains(&node)
     }
 
     pub(super) fn labels(&self) -> Labels {

@@ -8,7 +8,7 @@
 use super::learners::work_left;
 use super::nodes::{Health, NodeHint, Nodes, keep_random, random_below};
 use super::roster::Roster;
-use super::{Neighbour, Settings, Side, Situation, proximity};
+use super::{Neighbour, Settings, Side, Situation, leader_zone, proximity};
 use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
 use crate::types::NodeId;
@@ -142,6 +142,9 @@ pub(super) fn pick<'a>(
     let mut found: Vec<&NodeHint> = best.iter().filter_map(|to| nodes.get(to.node)).collect();
     let least = found.iter().map(|to| work_left(situation, to.node)).min();
     found.retain(|to| Some(work_left(situation, to.node)) == least);
+    if found.iter().any(|to| leader_zone::is_wanted(situation, &place.others, to)) {
+        found.retain(|to| leader_zone::is_wanted(situation, &place.others, to));
+    }
     if settings.switches.proximity {
         keep_random(&mut found, settings.candidates, rng);
         proximity::keep_nearest(situation, &place.others, &mut found);

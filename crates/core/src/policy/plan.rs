@@ -59,7 +59,7 @@ pub(super) struct Movable {
     /// All members of the group. A group is movable only if every member is a voter whose node is alive, is not
     /// draining, and reports its usage.
     pub(super) voters: Vec<NodeId>,
-    /// The other voters that could lead without clearly higher latency.
+    /// The other voters that could lead without clearly higher latency, as far as the leader zone allows.
     pub(super) near: Vec<NodeId>,
     pub(super) work: GroupWork,
     pub(super) bytes: u64,
@@ -321,7 +321,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Pairs each member that has excess work with a replacement node. A member is left out if no replacement would
-    /// preserve the spread over zones and hosts. Only the relief of a busy node may override the proximity policy.
+    /// preserve the spread over zones and hosts. Only the relief of a busy node may override the proximity policy
+    /// and the leader zone.
     fn replacements(&self, group: &Movable, quotas: &Quotas) -> Vec<(&'a Estimate<'a>, &'a Estimate<'a>)> {
         let mut members: Vec<&NodeHint> = group.voters.iter().map(|node| self.nodes[node].hint).collect();
         let mut leaving: Vec<(NodeId, f64)> =

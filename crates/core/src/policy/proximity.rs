@@ -1,10 +1,10 @@
 //! The proximity policy: places replicas so that a group has a short round trip to a majority.
 //!
-//! The policy ranks below zone diversity and the relief of busy nodes and filling disks, so it moves no replica to a
-//! node that those rules would move it off again. It ranks above all other rules that move replicas, which consult
-//! `would_undo`.
+//! The policy ranks below zone diversity, the leader zone and the relief of busy nodes and filling disks, so it makes
+//! no move that those rules would undo. It ranks above all other rules that move replicas, which consult `would_undo`.
 
 use super::damping::{Condition, Damping};
+use super::leader_zone::would_vacate;
 use super::nodes::{NodeHint, Nodes};
 use super::roster::{Roster, Voter};
 use super::spread::{has_headroom, target};
@@ -26,7 +26,7 @@ fn zones<'a>(others: &[&'a NodeHint], member: &'a NodeHint) -> Vec<&'a str> {
 
 /// Returns the round trip to a majority in a group of `others` and `member`.
 fn cost(settings: &Settings, nodes: &Nodes, others: &[&NodeHint], member: &NodeHint) -> Option<Duration> {
-    nodes.distances().to_majority(&zones(others, member), settings.target_size)
+    nodes.distances().to_majority(&zones(others, member), settings)
 }
 
 /// Returns true if moving one member to another zone would clearly shorten the round trip `current`, without reducing
@@ -38,14 +38,16 @@ fn can_improve(settings: &Settings, nodes: &Nodes, members: &[&str], current: Du
         let mut moved = members.to_vec();
         distances.zones().filter(|zone| !settings.switches.zones || count(zone) < count(members[leaving])).any(|zone| {
             moved[leaving] = zone;
-            distances.to_majority(&moved, settings.target_size).is_some_and(|after| is_gain(settings, current, after))
+            distances.to_majority(&moved, settings).is_some_and(|after| is_gain(settings, current, after))
         })
     };
-    is_gain(settings, current, Duration::ZERO) && (0..members.len()).any(improves)
+    let may_leave = |index: &usize| !settings.is_leader_zone(members[*index]) || count(members[*index]) > 1;
+    is_gain(settings, current, Duration::ZERO) && (0..members.len()).filter(may_leave).any(improves)
 }
 
-/// Returns true if moving a replica would lengthen the round trip to a majority so that this policy acts again.
-/// `others` are the members that stay. A margin for each move would not do, because small steps add up.
+/// Returns true if moving a replica would lengthen the round trip to a majority so that this policy acts again, or
+/// would take the last voter out of the leader zone. `others` are the members that stay. A margin for each move would
+/// not do, because small steps add up.
 pub(super) fn would_undo(
     settings: &Settings,
     nodes: &Nodes,
@@ -55,7 +57,8 @@ pub(super) fn would_undo(
 ) -> bool {
     let with = |member: &NodeHint| cost(settings, nodes, others, member);
     let undoes = |(before, after)| after > before && can_improve(settings, nodes, &zones(others, to), after);
-    settings.switches.proximity && with(from).zip(with(to)).is_some_and(undoes)
+    would_vacate(settings, others, from, to)
+        || settings.switches.proximity && with(from).zip(with(to)).is_some_and(undoes)
 }
 
 /// Keeps the candidates for a new replica that no other candidate clearly beats.
@@ -86,7 +89,10 @@ pub(super) fn propose<'a>(
     let best_move = |from: &'a NodeHint| {
         let others = roster.staying(&[from.node]);
         let after = |to: &NodeHint| cost(settings, nodes, &others, to).filter(|cost| is_gain(settings, before, *cost));
-        let to = target(situation, roster, from, rng, |to| has_headroom(situation, to) && after(to).is_some())?;
+        let fits = |to: &NodeHint| {
+            has_headroom(situation, to) && !would_vacate(settings, &others, from, to) && after(to).is_some()
+        };
+        let to = target(situation, roster, from, rng, fits)?;
         Some((from, to, after(to)?))
     };
     let moves: Vec<_> = roster.staying(&[]).into_iter().filter_map(best_move).collect();

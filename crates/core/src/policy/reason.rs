@@ -62,6 +62,10 @@ pub enum Reason {
     DiskFilling { from: NodeId, from_permille: u32, to: NodeId, to_permille: u32 },
     /// This node leads more groups than another voter's node.
     TopHeavy { leaders_here: u32, leaders_there: u32 },
+    /// The leader is outside the leader zone.
+    OutsideZone { zone: String },
+    /// The group has no voter in the leader zone.
+    NoVoterInZone { zone: String },
     /// This node is busier than another voter's node.
     BusierLeader { here_permille: u32, there_permille: u32 },
     /// This node is busier than another voter's node, and the group has too much load to move as a whole.
@@ -117,6 +121,8 @@ impl Reason {
             Self::Fuller { .. } => "fuller",
             Self::Busier { .. } => "busier",
             Self::TopHeavy { .. } => "top_heavy",
+            Self::OutsideZone { .. } => "outside_leader_zone",
+            Self::NoVoterInZone { .. } => "no_voter_in_leader_zone",
             Self::BusierLeader { .. } => "busier_leader",
             Self::Heavier { .. } => "heavier",
             Self::DiskFilling { .. } => "disk_filling",
@@ -194,6 +200,8 @@ impl fmt::Display for Reason {
             Self::TopHeavy { leaders_here, leaders_there } => {
                 write!(f, "this node leads {leaders_here} groups, another voter only {leaders_there}")
             }
+            Self::OutsideZone { zone } => write!(f, "zone {zone} is preferred for leaders"),
+            Self::NoVoterInZone { zone } => write!(f, "zone {zone} is preferred for leaders, but has no voter"),
             Self::BusierLeader { here_permille, there_permille } => {
                 write!(f, "this node is {here_permille} ‰ busy, another voter only {there_permille} ‰")
             }

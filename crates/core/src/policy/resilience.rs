@@ -26,7 +26,7 @@ use super::placement::{
     Crowding, Need, Obstacle, Placement, may_align, may_host, pick, pick_many, pick_needed, weakens,
 };
 use super::roster::{Roster, Voter, VoterState};
-use super::{Action, Measure, Proposal, Reason, Side, Situation, demotion_floor, learners};
+use super::{Action, Measure, Proposal, Reason, Side, Situation, demotion_floor, leader_zone, learners};
 use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
 use crate::types::NodeId;
@@ -210,7 +210,11 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
     if draining.iter().any(|voter| voter.node() == leader) {
         // Transfer leadership first, because a transfer is faster than an election after the node stops.
         let able = roster.voters.iter().filter(|voter| voter.node() != leader && voter.can_lead());
-        let best = able.min_by_key(|voter| (voter.is_degraded(), voter.hint.map(|hint| hint.leaders), voter.node()));
+        let ready = leader_zone::ready_voters(situation, roster);
+        let best = able.min_by_key(|voter| {
+            let is_ready = ready.iter().any(|to| to.node == voter.node());
+            (voter.is_degraded(), !is_ready, voter.hint.map(|hint| hint.leaders), voter.node())
+        });
         if let Some(to) = best.map(Voter::node) {
             let reason = Reason::LeaderDraining { node: leader };
             return Some(Proposal { action: Action::TransferLeader { to }, reason });
@@ -337,7 +341,9 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rn
             // With demotions, the newest voters have only covered for the absence of others.
             let joined = roster.demotes.then_some(voter.member.incarnation);
             let is_follower = voter.node() != own.node;
-            (is_follower || roster.demotes, !voter.is_alive(), crowding, joined, is_follower, fill, voter.node())
+            let is_spare = !voter.hint.is_some_and(|hint| leader_zone::is_sole_voter(settings, &place.others, hint));
+            let is_down = !voter.is_alive();
+            (is_follower || roster.demotes, is_down, crowding, is_spare, joined, is_follower, fill, voter.node())
         })?;
         removed.push(worst.node());
     }

@@ -7,6 +7,7 @@
 use super::balancer::{Balancer, Blocked, Round, Step};
 use super::capacity::is_less_busy;
 use super::host::{Host, LedGroup};
+use super::leader_zone::{self, Overloads};
 use super::load::session_boundary;
 use super::nodes::{BUSY_PERMILLE, Usage};
 use super::plan::Movable;
@@ -150,6 +151,7 @@ pub struct Runner {
     led: BTreeMap<GroupId, LedState>,
     budget: Budget,
     balancer: Balancer,
+    overloads: Overloads,
     /// The time until which this node counts as evening out replicas and bytes.
     copies_until: Instant,
     /// The time until which this node counts as evening out leaderships.
@@ -174,6 +176,7 @@ impl Runner {
             led,
             budget,
             balancer,
+            overloads: Overloads::default(),
             copies_until,
             transfers_until,
             balancing,
@@ -239,7 +242,9 @@ impl Runner {
         // Many leaderships can move between two gossip reports.
         own.leaders = u32::try_from(self.led.values().filter(|led| !led.hands_over).count()).unwrap_or(u32::MAX);
         let lost = self.absences.lost(&self.agreed, &hints);
-        let mut poll = Poll { now, host, nodes: Nodes::new(hints).with_lost(lost), round_trips, decisions: Vec::new() };
+        let shed_load = self.overloads.observe(now, &self.agreed, &hints);
+        let nodes = Nodes::new(hints).with_lost(lost).with_shed_load(shed_load);
+        let mut poll = Poll { now, host, nodes, round_trips, decisions: Vec::new() };
         // Evict first, because a repair would copy from the slow node, and block the transfer meanwhile.
         self.evict(&mut poll);
         for group in self.due_groups(&poll) {
@@ -341,6 +346,7 @@ impl Runner {
             session_permille: state.session_permille,
             busy: state.busy,
             replication: &state.replication,
+            lagging: &state.lagging,
             predecessor: neighbour(&state.links.predecessor, state.neighbour_loads[0]),
             successor: neighbour(&state.links.successor, state.neighbour_loads[1]),
             round_trips: poll.round_trips,
@@ -389,7 +395,7 @@ impl Runner {
             let until = poll.now.after(settings.damping.saturating_mul(2));
             match (cost, &decision.proposal.reason) {
                 (Cost::Copy(pause), _) => self.copies_until = until.after(pause),
-                (_, Reason::TopHeavy { .. }) => self.transfers_until = until,
+                (_, Reason::TopHeavy { .. } | Reason::OutsideZone { .. }) => self.transfers_until = until,
                 _ => {}
             }
         }
@@ -524,12 +530,13 @@ impl Runner {
             return Err(Blocked::OldRelease);
         }
         let is_near = |node: &NodeId| !settings.switches.latency || latency::is_near(&situation, &roster, *node);
-        let able = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.may_lead()).map(Voter::node);
+        let able = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.may_lead());
+        let able = able.filter(|voter| voter.hint.is_some_and(|to| leader_zone::may_balance(&situation, to, true)));
         Ok(Movable {
             group,
             range: state.descriptor.range.clone(),
             voters: roster.voters.iter().map(Voter::node).collect(),
-            near: able.filter(is_near).collect(),
+            near: able.map(Voter::node).filter(is_near).collect(),
             work,
             bytes: state.bytes,
         })

@@ -62,6 +62,8 @@ impl Switches {
 pub struct Settings {
     /// The enabled policies.
     pub switches: Switches,
+    /// The [`canonical`](super::canonical) name of the zone that is preferred for leaders, or an empty string.
+    pub leader_zone: String,
     /// The desired number of voters in a group.
     pub target_size: usize,
     /// The number of voters below which no policy shrinks a group.
@@ -123,6 +125,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             switches: Switches { proximity: false, ..Switches::ON },
+            leader_zone: String::new(),
             target_size: 3,
             min_size: 3,
             max_size: 7,

@@ -5,6 +5,7 @@
 //! | the disk is 70 % full and much fuller than another | move a replica | the other stays emptier, or below 70 % |
 //! | clearly more bytes than another node | move a replica | at most half of the difference is moved |
 //! | clearly more replicas than another node | move a replica | the difference was at least 2 and falls by 2 |
+//! | outside the leader zone | transfer leadership into it | see `leader_zone.rs` |
 //! | 2 more leaders than another member's node | transfer leadership | the difference falls by 2 |
 //!
 //! The rules are listed by priority. The policy that balances the nodes' measured load ranks above all of them. No move
@@ -13,21 +14,20 @@
 use super::budget::BYTES_PER_OPERATION;
 use super::damping::{Condition, Damping};
 use super::facts::GroupLoad;
-use super::latency;
 use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
 use super::placement::{Obstacle, Placement, pick};
 use super::proximity::would_undo;
 use super::resilience::CATCH_UP_BYTES_PER_SECOND;
 use super::roster::{Roster, Voter};
 use super::surplus::{is_fuller, is_heavier};
-use super::{Action, Proposal, Reason, Settings, Situation};
+use super::{Action, Proposal, Reason, Settings, Situation, latency, leader_zone};
 use crate::group::state::MAX_MEMBERS;
 use crate::rng::Rng;
 use scatter_protocol::placement::FILLING_PERMILLE;
 
 /// The highest utilization, in thousandths, to which the rules in this module may raise a node by moving load to it.
 /// The value leaves a margin below [`BUSY_PERMILLE`].
-const WARM_PERMILLE: u32 = 600;
+pub(super) const WARM_PERMILLE: u32 = 600;
 
 /// The time between two decisions about a group, with default settings.
 const DRAW_INTERVAL_SECONDS: u64 = 5;
@@ -310,7 +310,23 @@ fn target_beside<'a>(
     pick(situation, roster, &Placement { replaces: Some(from), ..Placement::beside(others) }, rng, fits).ok()
 }
 
-/// Proposes to transfer leadership to a member whose node leads at least two fewer groups than this node does.
+/// Decides by a random draw whether to transfer leadership to one of the `ready` voters in the leader zone.
+///
+/// Gossip shows the added load only later. The groups of this node together therefore fill about half of the voter's
+/// headroom per report.
+fn enter_zone(situation: &Situation<'_>, ready: &[&NodeHint], memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
+    let Situation { group, own, settings, .. } = *situation;
+    let to = ready.iter().min_by_key(|to| (to.leaders, to.node))?;
+    let headroom = WARM_PERMILLE.saturating_sub(to.load_permille);
+    let is_drawn = group.work_permille == 0
+        || memory.is_first_draw(to.node, to.reported_at)
+            && random_fraction(rng) * f64::from(own.load_permille) <= f64::from(headroom) / 2.0;
+    let reason = Reason::OutsideZone { zone: settings.leader_zone.clone() };
+    is_drawn.then_some(Proposal { action: Action::TransferLeader { to: to.node }, reason })
+}
+
+/// Proposes to transfer leadership into the leader zone, or else to a member whose node leads at least two fewer groups
+/// than this node does.
 pub(super) fn spread_leaders(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -319,10 +335,16 @@ pub(super) fn spread_leaders(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
+    let is_inside = settings.is_leader_zone(&own.zone);
+    let ready = if is_inside { Vec::new() } else { leader_zone::ready_voters(situation, roster) };
+    if memory.has_held(Condition::OutsideZone, !ready.is_empty(), settings.damping, now, rng) && may_draw {
+        return enter_zone(situation, &ready, memory, rng);
+    }
     let able = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.may_lead());
     let mut lighter: Vec<&NodeHint> = able
         .filter_map(|voter: &Voter<'_>| voter.hint)
         .filter(|to| to.leaders + 2 <= own.leaders && keeps_load_even(situation, own, to))
+        .filter(|to| ready.is_empty() && leader_zone::may_balance(situation, to, false))
         // Skip members with a clearly longer round trip to a majority, because the latency policy would move leadership
         // away from them again.
         .filter(|to| !settings.switches.latency || latency::is_near(situation, roster, to.node))

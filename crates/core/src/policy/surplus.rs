@@ -17,7 +17,7 @@ pub struct Surplus {
 /// The even shares of the nodes that take work.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Shares {
-    /// The mean replica count by zone, or that of all nodes under the empty name.
+    /// The mean replica count by zone, and that of the remaining nodes under the empty name.
     replicas: BTreeMap<String, u64>,
     pub(super) surplus: Surplus,
 }
@@ -26,14 +26,24 @@ impl Shares {
     pub(super) fn new(hints: &[NodeHint], settings: &Settings) -> Self {
         let all: Vec<&NodeHint> = hints.iter().filter(|hint| hint.takes_work()).collect();
         let mut shares = Self::default();
-        shares.surplus.leaderships = surplus(&all, |hint| hint.leaders.into(), |from, to| from >= to + 2);
+        let (inside, outside): (Vec<&NodeHint>, Vec<&NodeHint>) =
+            all.iter().partition(|hint| settings.is_leader_zone(&hint.zone));
+        let (leading, following) = if inside.is_empty() { (&outside, &inside) } else { (&inside, &outside) };
+        shares.surplus.leaderships = surplus(leading, |hint| hint.leaders.into(), |from, to| from >= to + 2)
+            + following.iter().map(|hint| u64::from(hint.leaders)).sum::<u64>();
         let mut zones: BTreeMap<&str, Vec<&NodeHint>> = BTreeMap::new();
         for hint in &all {
             zones.entry(&hint.zone).or_default().push(hint);
         }
         // Replicas stay in their zones if every group needs exactly one member in each.
         if !settings.switches.zones || zones.len() != settings.target_size || zones.contains_key("") {
-            zones = BTreeMap::from([("", all)]);
+            // The leader zone keeps a replica of every group, even if that is more than its even share.
+            let replicas = |nodes: &[&NodeHint]| mean(nodes, |hint| hint.replicas.into());
+            zones = if replicas(&inside) > replicas(&outside) {
+                BTreeMap::from([(settings.leader_zone.as_str(), inside), ("", outside)])
+            } else {
+                BTreeMap::from([("", all)])
+            };
         }
         for (zone, nodes) in zones {
             shares.replicas.insert(zone.to_owned(), mean(&nodes, |hint| hint.replicas.into()) as u64);

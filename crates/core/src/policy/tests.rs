@@ -8,6 +8,7 @@ mod degraded;
 mod demotion;
 mod fixture;
 mod hosts;
+mod leader_zone;
 mod learners;
 mod model;
 mod pacing;

@@ -301,6 +301,7 @@ impl Cluster {
             work_permille: 0,
             busy: of.in_progress.as_ref().map(|_| Busy::ChangingMembers),
             replication: &Replication::default(),
+            lagging: &[],
             predecessor: neighbour(group + count - 1),
             successor: neighbour(group + 1),
             round_trips: &RoundTrips::default(),

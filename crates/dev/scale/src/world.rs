@@ -146,6 +146,7 @@ pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> N
         stopping: false,
         free_disk_bytes: 1 << 40,
         settings: Some(scatter_core::policy::Settings::default().shared()),
+        leader_zone: None,
         reported_at: Instant(0),
     }
 }

@@ -5,12 +5,12 @@ use crate::apply::{Job, TxnJob};
 use crate::gossip::GossipState;
 use crate::lifetimes::LifetimeReport;
 use crate::serving::{NodeView, Queues};
-use crate::timeouts::ShortTimeouts;
 use crate::transport::Transport;
 use scatter_core::entry::DiskSpace;
 use scatter_core::node::ReplicaStatus;
-use scatter_core::readiness;
+use scatter_core::readiness::{self, Membership};
 use scatter_core::time::Instant;
+use scatter_core::types::GroupId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,8 +81,7 @@ impl Driver {
         let problem = self.problem(&replicas);
         let nodes = self.gossip.as_ref().map(GossipState::nodes).unwrap_or_default();
         let round_trips = self.round_trips(|time| time.smoothed);
-        let groups = replicas.iter().filter_map(|replica| replica.configuration.as_ref());
-        let short_timeouts = ShortTimeouts::find(self.node.config(), groups, &round_trips);
+        self.record_elections(&replicas);
         let unready = readiness::unready(&mut self.catching_up, &replicas, crate::clock::instant());
         let unready = unready.map(|why| match self.shortage_finding() {
             Some(finding) => format!("{why}; {}", finding.text),
@@ -107,7 +106,6 @@ impl Driver {
             proposals: self.pending.values().filter(|pending| matches!(pending, PendingRequest::Write(..))).count(),
             queues: self.queues(),
             round_trips,
-            short_timeouts,
             stalled_voters: self.stalls.update(self.node.voters_behind(), crate::clock::instant()),
             lifetimes: self.update_lifetimes(),
             degraded: self.gossip.as_ref().and_then(GossipState::degraded),
@@ -123,6 +121,24 @@ impl Driver {
         self.publish_gossip(&view);
         self.serving.view.store(Arc::new(view));
         (self.is_view_outdated, self.view_published_at) = (false, crate::clock::instant());
+    }
+
+    fn record_elections(&self, replicas: &[ReplicaStatus]) {
+        let contenders = replicas.iter().filter(|status| matches!(status.role, "candidate" | "leader"));
+        contenders.for_each(|status| self.record_campaign(status.replica.group));
+        let leaderless = replicas.iter().filter(|it| it.membership == Membership::Member && it.leader.is_none());
+        self.serving.elections.lock().update(crate::clock::instant(), leaderless.map(|status| status.replica.group));
+    }
+
+    /// Records the local replica's campaign in `group`, or its victory.
+    pub(super) fn record_campaign(&self, group: GroupId) {
+        if let Some(ballot) = self.node.campaign(group) {
+            self.serving.elections.lock().on_campaign(crate::clock::instant(), group, ballot);
+        } else if let Some((Some(leader), ballot)) = self.node.leadership(group)
+            && leader == self.node.id()
+        {
+            self.serving.elections.lock().on_leading(group, ballot);
+        }
     }
 
     /// Returns the minimum interval between two scans of all replicas. It is proportional to their cost, so that scans

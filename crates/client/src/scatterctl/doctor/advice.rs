@@ -62,6 +62,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl check",
     ),
     (
+        "leader_unreachable",
+        "Requests that arrive at the node fail or take a detour, and its replicas may fall behind.",
+        "Check the firewalls, certificates and round trip between the two nodes, and their logs. List their addresses:",
+        "scatterctl nodes",
+    ),
+    (
         "broken_link",
         "Both servers run, but requests between them fail or take a detour. Stopping a node may now stop its groups.",
         "Check the firewalls, proxies and MTU between the two hosts. List the nodes' addresses:",
@@ -190,7 +196,7 @@ const ALL: &[(&str, &str, &str, &str)] = &[
     (
         "short_timeouts",
         "The timeouts are too short for this distance. Elections may repeat, and reads may need extra round trips.",
-        "If the distance is normal, change the settings on all nodes and restart them one at a time. Check again:",
+        "Upgrade the nodes, whose timeouts then follow the distance, or change the settings on all nodes. Check again:",
         "scatterctl doctor",
     ),
     (
@@ -246,6 +252,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "The nodes' disks, releases and clocks were not checked.",
         "An admin server of an earlier release lacks these checks. Upgrade it and check again:",
         "scatterctl doctor",
+    ),
+    (
+        "repeated_elections",
+        "Each election stalls the group. Likely causes: a paused or starved process, slow fsyncs, or packet loss.",
+        "Check the CPU, disks and links of its voters, as in docs/runbooks.md#leaders-that-flap. List the voters:",
+        "scatterctl groups {group}",
     ),
     (
         "no_fault_tolerance",
@@ -317,6 +329,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "settings_differ",
         "These settings should be equal on all nodes. Until they are, groups keep the size that any voter wants.",
         "Finish the rolling change, or correct the setting and restart the node. Find its address:",
+        "scatterctl nodes",
+    ),
+    (
+        "leader_zone_unused",
+        "Leaders are spread over all zones, so some requests take an extra round trip.",
+        "Upgrade all nodes, and give them `policy.leaders` and the same zone of a running node. List the zones:",
         "scatterctl nodes",
     ),
     (

@@ -1,4 +1,6 @@
 //! Reports consensus timeouts that are too short for the distance between members.
+//!
+//! Only nodes of release 0.4.0 report them. In later releases, the timeouts follow the round trip.
 
 use super::Findings;
 use crate::output::cell;

@@ -4,6 +4,7 @@
 //! seconds old, moves take time, and a removed leader picks its successor at random.
 
 mod cases;
+mod leader_zone;
 
 use super::fixture::{descriptor, hint, member};
 use super::proximity::round_trip;
@@ -109,6 +110,7 @@ impl Host for View<'_> {
             bytes: 1 << 20,
             busy: group.running.as_ref().map(|_| Busy::ChangingMembers),
             replication: Replication::default(),
+            lagging: Vec::new(),
             session_permille: 0,
             neighbour_loads: [Some(self.loads[before]), Some(self.loads[after])],
         })
@@ -257,6 +259,7 @@ impl Cluster {
             };
             node.hints.push_front(NodeHint {
                 settings: Some(node.runner.settings.shared()),
+                leader_zone: Some(node.runner.settings.zone_choice(&node.zone)),
                 health: node.health,
                 zone: node.zone.clone(),
                 round_trips: node.round_trips.clone(),

@@ -101,7 +101,17 @@ impl Host for Fixture {
         let links = Links { version: LinksVersion(1), predecessor: descriptor.link(), successor: descriptor.link() };
         let (bytes, busy, replication) = (self.load.bytes, self.busy, self.replication.clone());
         let (keys, session_permille, neighbour_loads) = Default::default();
-        Some(LedGroup { descriptor, links, keys, bytes, session_permille, busy, replication, neighbour_loads })
+        Some(LedGroup {
+            descriptor,
+            links,
+            keys,
+            bytes,
+            session_permille,
+            busy,
+            replication,
+            lagging: Vec::new(),
+            neighbour_loads,
+        })
     }
 
     fn owner(&self, _: &Position) -> Option<GroupId> {

@@ -42,6 +42,7 @@ pub(super) fn hint(node: u64) -> NodeHint {
         stopping: false,
         free_disk_bytes: 1 << 40,
         settings: Some(Settings::default().shared()),
+        leader_zone: None,
         reported_at: Instant(0),
     }
 }
@@ -67,6 +68,7 @@ pub(super) struct Fixture {
     pub(super) session_permille: u64,
     pub(super) busy: Option<Busy>,
     pub(super) replication: Replication,
+    pub(super) lagging: Vec<NodeId>,
     pub(super) successor: (u64, Vec<Member>, GroupLoad),
     pub(super) round_trips: RoundTrips,
     pub(super) memory: Damping,
@@ -90,6 +92,7 @@ impl Fixture {
             session_permille: 0,
             busy: None,
             replication: Replication::default(),
+            lagging: Vec::new(),
             successor: (2, members, load),
             round_trips: RoundTrips::default(),
             memory: Damping::default(),
@@ -167,6 +170,7 @@ impl Fixture {
             session_permille: self.session_permille,
             busy: self.busy,
             replication: &self.replication,
+            lagging: &self.lagging,
             predecessor: neighbour,
             successor: neighbour,
             round_trips: &self.round_trips,

@@ -214,6 +214,7 @@ impl Model {
         let group = &self.ring[index];
         let facts = GroupFacts {
             replication: &Replication::default(),
+            lagging: &[],
             session_permille: 0,
             descriptor: &descriptor(group.id, members(index)),
             load: group.load,

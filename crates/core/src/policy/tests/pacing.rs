@@ -48,6 +48,7 @@ impl Host for View<'_> {
             session_permille,
             busy,
             replication,
+            lagging: Vec::new(),
             neighbour_loads,
         })
     }

@@ -125,6 +125,33 @@ fn doctor_names_links_that_lose_large_packets() {
 }
 
 #[test]
+fn doctor_names_a_node_that_cannot_reach_its_leader() {
+    let patient = [("consensus.election_min_ms", "2000"), ("consensus.election_max_ms", "2500")];
+    let mut cluster = Cluster::prepare(3, &[&NO_POLICIES[..], &patient].concat());
+    let operator = Operator { admin: cluster.prepare_admin().http };
+    let proxies = Proxies::start(&mut cluster);
+    let doctor = || String::from_utf8_lossy(&operator.scatterctl(&["doctor"]).stdout).into_owned();
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    proxies.lose(cluster.nodes[follower].pid(), leader, 1);
+    proxies.lose(cluster.nodes[leader].pid(), follower, 1);
+    let (from, to) = (cluster.nodes[follower].id(), cluster.nodes[leader].id());
+    let expected = [
+        format!("Node {from} has known no leader"),
+        format!("but node {to} leads it"),
+        format!("Node {from} cannot connect to node {to} to forward requests"),
+    ];
+    wait::until_true("doctor names both ends", || {
+        let put = http::Request::new("PUT", "/v1/kv/key").with_headers(&["Request-Timeout: 1s"]);
+        drop(put.with_body(b"value").call(cluster.nodes[follower].http));
+        let report = doctor();
+        expected.iter().all(|text| report.contains(text))
+    });
+    proxies.repair();
+    wait::until_true("doctor is content", || doctor().starts_with("nothing is wrong"));
+}
+
+#[test]
 fn leader_whose_links_lose_large_packets_is_replaced() {
     let mut cluster = Cluster::prepare(3, &[]);
     let gateway = cluster.prepare_gateway().http;

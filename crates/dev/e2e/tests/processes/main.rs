@@ -24,6 +24,7 @@ mod file_descriptors;
 mod full_disk;
 mod idle_connections;
 mod large_reads;
+mod leaders;
 mod linger;
 mod links;
 mod log_output;
