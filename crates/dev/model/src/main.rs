@@ -22,9 +22,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check the scenarios (the default command).
+    /// Check the scenarios (the default command), except those with demotions, which are too large to finish.
     Run {
-        /// Check only this scenario.
+        /// Check only this scenario, which may have demotions.
         #[arg(long, value_parser = named)]
         scenario: Option<Scenario>,
     },
@@ -58,7 +58,10 @@ fn main() -> ExitCode {
         Some(Command::Planted { mistake: Some(mistake) }) => show(mistake, threads),
         Some(Command::Planted { mistake: None }) => planted(threads),
         Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], threads),
-        Some(Command::Run { scenario: None }) | None => explore(SCENARIOS, &transactions, threads),
+        Some(Command::Run { scenario: None }) | None => {
+            let scenarios: Vec<Scenario> = SCENARIOS.iter().filter(|scenario| !scenario.demotes).copied().collect();
+            explore(&scenarios, &transactions, threads)
+        }
         Some(Command::Txn { mistake: None, cuts }) => {
             transactions.retain(|scenario| scenario.has_cut || !cuts);
             explore(&[], &transactions, threads)

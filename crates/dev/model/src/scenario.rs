@@ -70,7 +70,7 @@ pub const MERGE: Budget = Budget { merges: [1, 0], ..NOTHING };
 /// A budget that allows one repartition, in which group G takes over `Positions::BOUNDARY` from group S.
 pub const REPARTITION: Budget = Budget { repartitions: [1, 0], ..NOTHING };
 
-/// The scenarios that `make model` explores.
+/// The named scenarios. `make model` skips those with demotions, which have never been explored to the end.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "merge",
