@@ -633,11 +633,11 @@ pub(crate) mod tests {
 
     #[test]
     fn short_lived_defaults_are_documented() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/operate.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/spot-instances.md");
         let document = std::fs::read_to_string(path).expect("the document");
         for (key, value) in SHORT_LIVED_DEFAULTS {
             let row = format!("| `{key}` | {value} |");
-            assert!(document.contains(&row), "operate.md lacks the row {row}");
+            assert!(document.contains(&row), "spot-instances.md lacks the row {row}");
         }
     }
 

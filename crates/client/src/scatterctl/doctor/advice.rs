@@ -432,7 +432,7 @@ mod tests {
 
     #[test]
     fn every_documented_problem_has_advice() {
-        let top = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/operate.md");
+        let top = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/monitor.md");
         let document = std::fs::read_to_string(top).expect("the document");
         let rows = document.lines().skip_while(|line| !line.starts_with("| kind of problem |")).skip(2);
         let rows = rows.take_while(|line| line.starts_with('|'));
