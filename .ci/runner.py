@@ -11,8 +11,10 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from steps import RECORDS, Step, describe_checkout, load
+from steps import Record, Step, describe_checkout, load
 
+# The default of CI_BUDGET_MINUTES. It leaves a slow host 15 minutes to finish its last long step within 90 minutes.
+BUDGET_MINUTES = 75
 POLL_SECONDS = 0.05
 # The time between SIGTERM and SIGKILL, in which a step removes its containers and mounts.
 CLEANUP_SECONDS = 60
@@ -27,6 +29,7 @@ class Job:
 
     step: Step
     log: Path
+    record: Record
     digest: str
     checkout: str
     result: str = ""
@@ -81,10 +84,9 @@ class Job:
         self.result = f"FAILED: {failure}" if failure else "passed"
         print(f"\n== ci: {self.step.name}: {self.result} ==", *self.output(), sep="\n")
         if failure:
-            self.step.record_failure()
+            self.record.delete()
         elif self.step.inputs:
-            self.step.record_pass(self.digest, self.checkout)
-            print(f"ci: commit {RECORDS / self.step.name} to skip this step until its inputs change")
+            self.record.save(self.digest, self.checkout)
 
     def output(self) -> list[str]:
         return self.log.read_text(errors="replace").splitlines()
@@ -103,7 +105,8 @@ def running(jobs: list[Job]) -> list[Job]:
     return [job for job in jobs if job.process and not job.result]
 
 
-def start_ready(jobs: list[Job], interrupted: bool) -> None:
+def start_ready(jobs: list[Job], deadline: float | None, interrupted: bool) -> None:
+    """With a deadline, the long steps wait for all others, because they may use only the time that is left."""
     for job in jobs:
         if job.process or job.result:
             continue
@@ -113,17 +116,24 @@ def start_ready(jobs: list[Job], interrupted: bool) -> None:
             job.result, job.failed = "not run: interrupted", True
         elif blockers := [other.step.name for other in unmet if other.result]:
             job.result, job.failed = f"not run: needs {blockers[0]}", True
-        elif not unmet and held.isdisjoint(job.step.locks):
+        elif unmet or not held.isdisjoint(job.step.locks):
+            continue
+        elif deadline is None or not job.step.inputs:
             job.start()
+        elif all(other.result for other in jobs if not other.step.inputs):
+            if time.monotonic() + 60 * job.step.minutes <= deadline:
+                job.start()
+            else:
+                job.result = f"not run: its {job.step.minutes:g} minutes do not fit into the time budget"
 
 
-def run(jobs: list[Job]) -> None:
+def run(jobs: list[Job], deadline: float | None) -> None:
     received: set[int] = set()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: received.add(number))
     try:
         while not all(job.result for job in jobs):
-            start_ready(jobs, interrupted=bool(received))
+            start_ready(jobs, deadline, interrupted=bool(received))
             time.sleep(POLL_SECONDS)
             for job in running(jobs):
                 if received:
@@ -149,29 +159,43 @@ def summarize(jobs: list[Job], began: float) -> None:
             print(f"== ci: closing lines of {job.step.name} ==", *job.output()[-job.step.closing_lines :], sep="\n")
     failed = [job.step.name for job in jobs if job.failed]
     verdict = f"FAILED ({', '.join(failed)})" if failed else "PASSED"
-    omitted = [job.step.name for job in jobs if not job.process]
-    remark = f"; did not run: {', '.join(omitted)}" if omitted else ""
+    remark = ""
+    for reason in ("not run", "skipped"):
+        if omitted := [job.step.name for job in jobs if job.result.startswith(reason)]:
+            remark += f"; {reason}: {', '.join(omitted)}"
     print(f"ci: {verdict} in {time.monotonic() - began:.0f} s{remark}")
 
 
-def plan(step: Step, logs: Path, forced: bool) -> Job:
-    job = Job(step, logs / f"{step.name}.log", step.digest(), describe_checkout() if step.inputs else "")
-    if step.inputs and not forced and (commit := step.passed_with(job.digest)):
+def plan(step: Step, logs: Path, records: Path, forced: bool) -> Job:
+    checkout = describe_checkout() if step.inputs else ""
+    job = Job(step, logs / f"{step.name}.log", Record(records / step.name), step.digest(), checkout)
+    if step.inputs and not forced and (commit := job.record.passed_with(job.digest)):
         job.result = f"skipped: inputs unchanged since it passed at {commit}"
     elif not step.can_run_here():
         job.result, job.failed = f"not run: requires `{step.requires}`", forced
     return job
 
 
+def budget_seconds() -> float:
+    text = os.environ.get("CI_BUDGET_MINUTES") or BUDGET_MINUTES
+    try:
+        return 60 * float(text)
+    except ValueError:
+        raise ValueError(f"CI_BUDGET_MINUTES must be a number, not {text}") from None
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog=".ci/run", description=__doc__)
     parser.add_argument("steps", nargs="*", metavar="STEP", help="run only these steps and those that they need")
-    parser.add_argument("--all", action="store_true", help="also run the steps whose inputs are unchanged")
+    parser.add_argument("--all", action="store_true", help="run every long step, without a time budget")
     parser.add_argument("--list", action="store_true", help="show the steps without running them")
     parser.add_argument("--logs", type=Path, required=True, help=argparse.SUPPRESS)
+    parser.add_argument("--records", type=Path, required=True, help=argparse.SUPPRESS)
     options = parser.parse_args()
+    forced = options.all or bool(options.steps)
     try:
-        jobs = [plan(step, options.logs, options.all or bool(options.steps)) for step in load(options.steps)]
+        budget = budget_seconds()
+        jobs = [plan(step, options.logs, options.records, forced) for step in load(options.steps)]
     except ValueError as error:
         parser.error(str(error))
     if options.list:
@@ -181,7 +205,7 @@ def main() -> int:
     options.logs.mkdir(parents=True, exist_ok=True)
     print(f"ci: a step's output is shown when it ends; follow it meanwhile in {options.logs}")
     began = time.monotonic()
-    run(jobs)
+    run(jobs, deadline=None if forced else began + budget)
     summarize(jobs, began)
     return int(any(job.failed for job in jobs))
 

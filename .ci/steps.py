@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 STEPS = Path(".ci/steps.toml")
-RECORDS = Path(".ci/verified")
 
 
 @dataclass(frozen=True)
@@ -24,7 +23,9 @@ class Step:
     idle: bool = False
     """The step only gets CPU time that the others leave unused."""
     inputs: Sequence[str] = ()
-    """Git pathspecs. The step is skipped if it has passed with the same contents of these files."""
+    """Git pathspecs, which mark a long step. It is skipped if it has passed here with the same contents of them."""
+    minutes: float = 0
+    """The expected duration of a long step on a fast host, which must fit into the rest of the time budget."""
     requires: str = ""
     """A command that fails on a machine that cannot run the step."""
     timeout: float = 1800
@@ -46,27 +47,33 @@ class Step:
                 digest.update(hashlib.sha256(file.read_bytes()).digest())
         return digest.hexdigest()
 
-    def passed_with(self, digest: str) -> str:
-        """Returns the commit at which the step last passed, or an empty string if it had other inputs then."""
-        record = RECORDS / self.name
-        recorded, _, commit = (record.read_text() if record.exists() else "").partition("\n")
-        return commit.strip() if recorded == digest else ""
-
-    def record_pass(self, digest: str, commit: str) -> None:
-        RECORDS.mkdir(exist_ok=True)
-        (RECORDS / self.name).write_text(f"{digest}\n{commit}\n")
-
-    def record_failure(self) -> None:
-        (RECORDS / self.name).unlink(missing_ok=True)
-
     def can_run_here(self) -> bool:
         return subprocess.run(["bash", "-c", self.requires], capture_output=True, check=False).returncode == 0
+
+
+@dataclass(frozen=True)
+class Record:
+    """A step's last pass on this machine. The file is outside the repository, so that no commit can pass a step."""
+
+    file: Path
+
+    def passed_with(self, digest: str) -> str:
+        """Returns the commit at which the step last passed, or an empty string if it had other inputs then."""
+        recorded, _, commit = (self.file.read_text() if self.file.exists() else "").partition("\n")
+        return commit.strip() if recorded == digest else ""
+
+    def save(self, digest: str, commit: str) -> None:
+        self.file.parent.mkdir(parents=True, exist_ok=True)
+        self.file.write_text(f"{digest}\n{commit}\n")
+
+    def delete(self) -> None:
+        self.file.unlink(missing_ok=True)
 
 
 def describe_checkout() -> str:
     """Returns the commit and its date, and says whether the working tree differs from it."""
     head = subprocess.run(["git", "log", "-1", "--format=%h of %cs"], capture_output=True, text=True, check=False)
-    changes = subprocess.check_output(["git", "status", "--porcelain", "--", f":!{RECORDS}"])
+    changes = subprocess.check_output(["git", "status", "--porcelain"])
     return (head.stdout.strip() or "no commit") + (" with local changes" if changes else "")
 
 

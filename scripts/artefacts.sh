@@ -21,7 +21,7 @@ require_clean_commit() {
     done
     [ "$(scripts/commit.sh)" != unknown ] || fail "a release is built from a commit, and git finds none in $PWD"
     # Documentation counts here, because the artefacts contain some.
-    changes=$(git status --porcelain --untracked-files=normal -- ':!.ci/verified')
+    changes=$(git status --porcelain --untracked-files=normal)
     [ -z "$changes" ] || fail "the tree is modified; commit or stash these files:"$'\n'"$changes"
 }
 

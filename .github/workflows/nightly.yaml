@@ -24,6 +24,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /dev:/dev --volume /var/lib/containers
     env:
+      CI_BUDGET_MINUTES: "300"
       # These settings save disk space.
       CARGO_INCREMENTAL: "0"
       CARGO_PROFILE_DEV_DEBUG: "false"

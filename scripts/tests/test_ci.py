@@ -2,9 +2,18 @@
 
 import re
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
+
+TOP = Path(__file__).resolve().parents[2]
+
+
+@pytest.fixture(autouse=True)
+def cache(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SCATTER_CACHE", str(tmp_path_factory.mktemp("cache")))
+    monkeypatch.delenv("CI_BUDGET_MINUTES", raising=False)
 
 
 def define(*steps: str) -> None:
@@ -42,7 +51,7 @@ def test_a_failure_blocks_only_the_steps_that_need_it() -> None:
     )
     output = ci(code=1)
     assert results(output) == {"bad": "FAILED: exit code 1", "blocked": "not run: needs bad", "tests": "passed"}
-    assert re.search(r"==\nall well\nci: FAILED \(bad, blocked\) in \d+ s; did not run: blocked\n$", output)
+    assert re.search(r"==\nall well\nci: FAILED \(bad, blocked\) in \d+ s; not run: blocked\n$", output)
 
 
 def test_the_summary_repeats_the_first_panic_of_a_failed_step() -> None:
@@ -90,11 +99,57 @@ def test_the_verdict_names_omitted_steps_and_the_commit_of_their_last_pass() -> 
     define('long = {run = "true", inputs = ["Cargo.toml"]}', 'engine = {run = "true", requires = "false"}')
     commit = "git add -A && git -c user.name=test -c user.email=test@localhost commit -q -m test"
     passed_at = subprocess.check_output(f"{commit} && git log --format=%h", shell=True, text=True).strip()
-    assert ci().endswith(" s; did not run: engine\n")
+    assert ci().endswith(" s; not run: engine\n")
     subprocess.run(commit, shell=True, check=True)
     output = ci()
     assert f"passed at {passed_at} of " in results(output)["long"]
-    assert output.endswith(" s; did not run: long, engine\n")
+    assert output.endswith(" s; not run: engine; skipped: long\n")
+
+
+def test_a_pass_counts_only_on_its_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    define('long = {run = "true", inputs = ["Cargo.toml"]}')
+    ci()
+    monkeypatch.setenv("SCATTER_CACHE", "another-cache")
+    assert results(ci()) == {"long": "passed"}
+
+
+def test_every_long_step_depends_on_the_programs_and_has_a_duration() -> None:
+    long = [step for step in tomllib.loads((TOP / ".ci/steps.toml").read_text()).values() if "inputs" in step]
+    assert long
+    for step in long:
+        assert {"Cargo.toml", "Cargo.lock", ".cargo", "crates", "Makefile", "scripts"} <= set(step["inputs"])
+        assert step["minutes"] > 0
+
+
+def test_long_steps_start_last_and_in_order() -> None:
+    long = '{run = "true", inputs = ["Cargo.toml"], locks = ["x"]}'
+    define('a.run = "true"', 'b = {run = "true", needs = ["a"]}', f"first = {long}", f"second = {long}")
+    events = re.findall(r"ci: (started \w+|b: passed)", ci())
+    assert events == ["started a", "started b", "b: passed", "started first", "started second"]
+
+
+def test_a_long_step_that_does_not_fit_is_neither_run_nor_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
+    define(
+        'huge = {run = "true", inputs = ["Cargo.toml"], minutes = 76}',
+        'small = {run = "true", inputs = ["Cargo.toml"], minutes = 60}',
+    )
+    output = ci()
+    assert results(output) == {"huge": "not run: its 76 minutes do not fit into the time budget", "small": "passed"}
+    assert output.endswith(" s; not run: huge\n")
+    monkeypatch.setenv("CI_BUDGET_MINUTES", "90")
+    assert results(ci())["huge"] == "passed"
+    monkeypatch.setenv("CI_BUDGET_MINUTES", "soon")
+    assert "must be a number" in ci(code=2)
+
+
+@pytest.mark.parametrize("force", ["--all", "long"])
+def test_the_budget_binds_only_the_long_steps_of_a_plain_run(force: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    define('short.run = "true"', 'long = {run = "true", inputs = ["Cargo.toml"], minutes = 1}')
+    monkeypatch.setenv("CI_BUDGET_MINUTES", "0")
+    output = ci()
+    assert results(output)["short"] == "passed"
+    assert output.endswith(" s; not run: long\n")
+    assert results(ci(force))["long"] == "passed"
 
 
 def test_mistakes_in_the_steps_are_errors() -> None:

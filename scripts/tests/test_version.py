@@ -51,7 +51,7 @@ def test_deployment_files_have_the_workspace_version(files: str) -> None:
 
 @pytest.mark.parametrize(
     ("file", "suffix"),
-    [("Cargo.toml", "-modified"), ("new.rs", "-modified"), ("docs/a.svg", ""), ("a/b.md", ""), (".ci/verified/a", "")],
+    [("Cargo.toml", "-modified"), ("new.rs", "-modified"), ("docs/a.svg", ""), ("a/b.md", "")],
 )
 def test_only_changed_sources_mark_the_commit(head: str, file: str, suffix: str) -> None:
     write(file)
