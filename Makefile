@@ -13,7 +13,7 @@ BUILD := $(if $(PREBUILT),true,$(CARGO) build)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 
 # The last release.
-RELEASE := a0fda3c9
+RELEASE := a9738799
 
 SEEDS ?= 200
 SEED ?=

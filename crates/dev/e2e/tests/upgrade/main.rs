@@ -30,9 +30,9 @@ const COUNTERS: usize = 12;
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
 
 /// The version number and the commit that the last release reports.
-const RELEASED_VERSION: &str = "0.3.0 (a0fda3c9)";
+const RELEASED_VERSION: &str = "0.4.0 (a9738799)";
 /// The setting that holds the last release's feature level.
-const HOLD: (&str, &str) = ("cluster.max_feature_level", "8");
+const HOLD: (&str, &str) = ("cluster.max_feature_level", "9");
 
 /// Maps a program name to the executable of one version.
 type Version = fn(&str) -> PathBuf;
@@ -252,18 +252,6 @@ impl Upgrade {
         });
     }
 
-    /// Checks that the last release rejects a store of the new feature level, and leaves it intact.
-    fn check_late_rollback_is_rejected(&mut self) {
-        let node = &mut self.cluster.nodes[0];
-        let id = node.id();
-        assert!(node.terminate().success());
-        install(node, RELEASED);
-        node.start();
-        assert!(!node.wait().success());
-        node.wait_for_log("it has format 6");
-        start_node(node, CURRENT, &id);
-    }
-
     fn check_followers_serve_reads(&self) {
         wait::until_true("a follower serves a linearizable read", || {
             let reads = |node: &Member| http::metric(node.http, "scatter_replica_reads_total{path=\"member\"}");
@@ -406,7 +394,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_cut_has_fixed_keys();
-        upgrade.check_level_is(8);
+        upgrade.check_level_is(9);
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -433,7 +421,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.check_watches_and_sessions_work();
 
     // The level is held, so the last release can still replay a node's log and serve its data.
-    upgrade.check_level_is(8);
+    upgrade.check_level_is(9);
     upgrade.kill_and_start(0, RELEASED);
     upgrade.kill_and_start(0, CURRENT);
 
@@ -448,7 +436,9 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.check_level_is(9);
     upgrade.check_watches_and_sessions_work();
     upgrade.check_release_meets_metadata();
-    upgrade.check_late_rollback_is_rejected();
+    // Both releases have the same feature level and store format, so a finished upgrade can be rolled back too.
+    upgrade.kill_and_start(1, RELEASED);
+    upgrade.operator.wait_for_agreement();
     // The last release has recorded this idempotency key, so the counters must not change.
     increment_counters(upgrade.current_gateway, "total-", "total-0");
     upgrade.transactions.finish(upgrade.current_gateway);
@@ -472,11 +462,15 @@ fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
 }
 
 #[test]
-fn short_lived_nodes_repair_during_an_upgrade_and_demote_after_it() {
+fn short_lived_nodes_of_both_releases_repair_and_demote() {
     // Only a refused connection counts as a death.
     let settings = [("policy.short_lived_nodes", "true"), ("gossip.suspect_for_ms", "300000")];
     let mut cluster = Cluster::prepare(5, &settings);
-    cluster.nodes[3..].iter_mut().for_each(|node| node.set_executable(RELEASED("scatter-node")));
+    for node in &mut cluster.nodes[3..] {
+        node.set_executable(RELEASED("scatter-node"));
+        // Demotions need level 9.
+        node.set(HOLD.0, "8");
+    }
     cluster.start_nodes();
     cluster.wait_ready();
     // A copy of these values has several chunks.
@@ -500,10 +494,11 @@ fn short_lived_nodes_repair_during_an_upgrade_and_demote_after_it() {
     assert_eq!(replica(&cluster.nodes[0])["feature_level"], 8);
     assert!(!cluster.nodes.iter().any(|node| node.output().contains("action=Demote")));
 
-    for index in 3..6 {
-        let node = &mut cluster.nodes[index];
+    // Node 5 keeps the last release, so the voters that remain after the demotions run both releases.
+    for node in &mut cluster.nodes[3..5] {
         assert!(node.terminate().success(), "{} did not shut down cleanly", node.name);
         node.set_executable(CURRENT("scatter-node"));
+        node.unset(&[HOLD.0]);
         node.start();
         node.wait_ready();
     }

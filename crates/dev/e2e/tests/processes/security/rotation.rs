@@ -62,7 +62,7 @@ fn rolling_restarts_enable_and_disable_security() {
     let released = std::env::var_os("SCATTER_RELEASED").map(|dir| std::path::Path::new(&dir).join("scatter-node"));
     if released.is_some() {
         // The last release can return only while its feature level is held.
-        cluster.nodes[0].set("cluster.max_feature_level", "7");
+        cluster.nodes[0].set("cluster.max_feature_level", "9");
     }
     cluster.nodes[2].set_executable(released.clone().unwrap_or_else(|| programs::path("scatter-node")));
     cluster.start_all();
