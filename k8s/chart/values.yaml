@@ -364,6 +364,9 @@ monitoring:
     enabled: false
     # Labels by which Prometheus selects the PrometheusRule.
     labels: {}
+    # The URL of the manual, to whose runbooks the alerts link. Host the directory `manual` of the tarball or the
+    # package, or serve it on your own machine with `python3 -m http.server -b 127.0.0.1 -d manual 8900`.
+    runbookBaseUrl: http://127.0.0.1:8900/
   # Dashboards for Grafana, each as a ConfigMap.
   dashboards:
     # Creates the dashboard ConfigMaps.

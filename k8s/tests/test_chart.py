@@ -562,6 +562,14 @@ def test_dashboards_and_alerts_are_embedded_unchanged(tmp_path: Path) -> None:
     assert not printed({})
 
 
+@pytest.mark.parametrize("base", ["https://docs.example/scatter", "https://docs.example/scatter/"])
+def test_alerts_link_to_the_given_manual(base: str) -> None:
+    values = {"monitoring": {"rules": {"enabled": True, "runbookBaseUrl": base}}}
+    (rules,) = of_kind(objects(Values(values)), "PrometheusRule")
+    links = [rule["annotations"]["runbook_url"] for group in rules["spec"]["groups"] for rule in group["rules"]]
+    assert {link.split("#")[0] for link in links} == {"https://docs.example/scatter/runbooks.html"}
+
+
 # Validation errors and release notes.
 
 

@@ -14,7 +14,7 @@ tests:
             exp_annotations:
               summary: "a: 2 groups have lost their majority"
               description: Their keys are unavailable, except to reads with consistency=any. Restart the failed nodes.
-              runbook_url: "docs/runbooks.md#no-majority"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#no-majority"
   - name: "ScatterNoMajority does not fire: one group for half a minute"
     interval: 15s
     input_series:
@@ -37,7 +37,7 @@ tests:
             exp_annotations:
               summary: "a: a group has had no leader for a minute"
               description: The group's keys cannot be written. Either nodes are down or elections keep failing.
-              runbook_url: "docs/runbooks.md#no-leader"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#no-leader"
   - name: "ScatterNoLeader: all nodes are down"
     interval: 15s
     input_series:
@@ -50,7 +50,7 @@ tests:
             exp_annotations:
               summary: "a: a group has had no leader for a minute"
               description: The group's keys cannot be written. Either nodes are down or elections keep failing.
-              runbook_url: "docs/runbooks.md#no-leader"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#no-leader"
   - name: "ScatterNoLeader: all nodes and their scrape targets are gone"
     interval: 15s
     input_series:
@@ -63,7 +63,7 @@ tests:
             exp_annotations:
               summary: "a: a group has had no leader for a minute"
               description: The group's keys cannot be written. Either nodes are down or elections keep failing.
-              runbook_url: "docs/runbooks.md#no-leader"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#no-leader"
   - name: "ScatterNoLeader does not fire: only Prometheus reaches no node"
     interval: 15s
     input_series:
@@ -105,7 +105,7 @@ tests:
             exp_annotations:
               summary: "a: the ring has a gap or overlap"
               description: A key range has no known owner, or more than one. Its keys may be unavailable.
-              runbook_url: "docs/runbooks.md#ring-gap"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#ring-gap"
   - name: "ScatterRingGap does not fire: a starting node has not found its neighbours yet"
     interval: 15s
     input_series:
@@ -131,7 +131,7 @@ tests:
             exp_annotations:
               summary: "a: a group lacks 1 of its copies"
               description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
-              runbook_url: "docs/runbooks.md#under-replicated"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#under-replicated"
   - name: "ScatterUnderReplicated: a group stays shrunken for four minutes"
     interval: 15s
     input_series:
@@ -148,7 +148,7 @@ tests:
             exp_annotations:
               summary: "a: a group lacks 2 of its copies"
               description: Further failures may stop the group or lose its data. Restart or replace the missing nodes.
-              runbook_url: "docs/runbooks.md#under-replicated"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#under-replicated"
       - eval_time: 5m
         alertname: ScatterUnderReplicated
         exp_alerts: []
@@ -173,7 +173,7 @@ tests:
             exp_annotations:
               summary: "a: an operation has blocked a group for 4m 0s"
               description: A merge or repartition is waiting for the other group. Requests for the moving keys get 503.
-              runbook_url: "docs/runbooks.md#stuck-operation"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#stuck-operation"
   - name: "ScatterStuckOperation does not fire: consecutive operations take a minute each"
     interval: 15s
     input_series:
@@ -195,7 +195,7 @@ tests:
             exp_annotations:
               summary: "a: a node is down: node-1"
               description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.
-              runbook_url: "docs/runbooks.md#node-down"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#node-down"
   - name: "ScatterNodeDown: a node and its scrape target are gone"
     interval: 15s
     input_series:
@@ -211,7 +211,7 @@ tests:
             exp_annotations:
               summary: "a: a node is down"
               description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.
-              runbook_url: "docs/runbooks.md#node-down"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#node-down"
   - name: "ScatterNodeDown does not fire: a node restarts within a minute"
     interval: 15s
     input_series:
@@ -238,7 +238,7 @@ tests:
             exp_annotations:
               summary: "a: log fsyncs take 153.6ms on node-1"
               description: This is the 99th percentile. Writes wait for the fsync, and leaders start to change at 0.3 s.
-              runbook_url: "docs/runbooks.md#slow-sync"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#slow-sync"
   - name: "ScatterSlowSync does not fire: all fsyncs are fast"
     interval: 15s
     input_series:
@@ -263,7 +263,7 @@ tests:
             exp_annotations:
               summary: "a: node-1 waits 150ms for a peer"
               description: Each write waits for a round trip between nodes, and at 0.3 s leaders begin to change.
-              runbook_url: "docs/runbooks.md#slow-peers"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#slow-peers"
   - name: "ScatterSlowPeers does not fire: a peer is slow for five minutes"
     interval: 15s
     input_series:
@@ -285,7 +285,7 @@ tests:
             exp_annotations:
               summary: "a: 4% of all requests fail"
               description: Over 1.44 % of requests got 500, 503 or 504, both in the last hour and the last five minutes.
-              runbook_url: "docs/runbooks.md#errors"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#errors"
   - name: "ScatterErrors does not fire: the errors stopped six minutes ago"
     interval: 15s
     input_series:
@@ -317,7 +317,7 @@ tests:
             exp_annotations:
               summary: "a: 2% of all requests are shed"
               description: Gateways or nodes are overloaded. Rejected requests had no effect and can be retried.
-              runbook_url: "docs/runbooks.md#shedding"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#shedding"
   - name: "ScatterShedding does not fire: 0.5 % of requests are shed"
     interval: 15s
     input_series:
@@ -339,7 +339,7 @@ tests:
             exp_annotations:
               summary: "a: the disk of node-1 is full"
               description: The node serves only reads and deletes. A group rejects writes if most of its members are full.
-              runbook_url: "docs/runbooks.md#disk-full"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#disk-full"
   - name: "ScatterDiskFull does not fire: deletes free space within half a minute"
     interval: 15s
     input_series:
@@ -361,7 +361,7 @@ tests:
             exp_annotations:
               summary: "a: the disk of node-1 will be full within 4 hours"
               description: At the current rate, free space runs out in 4 hours. The node rejects writes shortly before.
-              runbook_url: "docs/runbooks.md#disk-full-soon"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#disk-full-soon"
   - name: "ScatterDiskFullSoon does not fire: a transfer of 100 bytes has finished"
     interval: 15s
     input_series:
@@ -384,7 +384,7 @@ tests:
             exp_annotations:
               summary: "a: leaders are flapping"
               description: Each change delays writes by about 0.5 s. A disk, network or CPU is too slow for the timeouts.
-              runbook_url: "docs/runbooks.md#leaders-that-flap"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#leaders-that-flap"
   - name: "ScatterLeadersFlap does not fire: each member transfers leadership to restart, then gets it back"
     interval: 15s
     input_series:
@@ -418,7 +418,7 @@ tests:
             exp_annotations:
               summary: "a: 2 releases have run side by side for an hour"
               description: An upgrade has stalled. Consecutive releases work together, but new features need every node.
-              runbook_url: "docs/runbooks.md#versions-mixed"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#versions-mixed"
   - name: "ScatterVersionsMixed does not fire: an upgrade takes half an hour"
     interval: 15s
     input_series:
@@ -441,7 +441,7 @@ tests:
             exp_annotations:
               summary: "a: the admin server cannot see the ring"
               description: Clients are unaffected if the nodes are up, but majority, gap and replica alerts may not fire.
-              runbook_url: "docs/runbooks.md#admin-blind"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#admin-blind"
   - name: "ScatterAdminBlind: no reachable node knows a group"
     interval: 15s
     input_series:
@@ -455,7 +455,7 @@ tests:
             exp_annotations:
               summary: "a: the admin server cannot see the ring"
               description: Clients are unaffected if the nodes are up, but majority, gap and replica alerts may not fire.
-              runbook_url: "docs/runbooks.md#admin-blind"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#admin-blind"
   - name: "ScatterAdminBlind: the admin server is up but has stopped polling"
     interval: 15s
     input_series:
@@ -470,7 +470,7 @@ tests:
             exp_annotations:
               summary: "a: the admin server cannot see the ring"
               description: Clients are unaffected if the nodes are up, but majority, gap and replica alerts may not fire.
-              runbook_url: "docs/runbooks.md#admin-blind"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#admin-blind"
   - name: "ScatterAdminBlind does not fire: the admin server restarts within two minutes"
     interval: 15s
     input_series:
@@ -504,7 +504,7 @@ tests:
             exp_annotations:
               summary: "a: node-1 has been saturated for 15 minutes"
               description: Requests wait for CPU or disk despite rebalancing. `scatterctl doctor` names the resource.
-              runbook_url: "docs/runbooks.md#node-saturated"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#node-saturated"
   - name: "ScatterNodeSaturated does not fire: the load spreads within ten minutes"
     interval: 15s
     input_series:
@@ -528,7 +528,7 @@ tests:
             exp_annotations:
               summary: "a: node-1 is degraded: slow fsync"
               description: The node is much slower than its peers, which take over its leaderships and reads.
-              runbook_url: "docs/runbooks.md#node-degraded"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#node-degraded"
       - eval_time: 18m
         alertname: ScatterNodeDegraded
         exp_alerts: []
@@ -556,7 +556,7 @@ tests:
             exp_annotations:
               summary: "a: the replicas of a group have different data"
               description: Clients may have read wrong values. `scatterctl doctor` names the group.
-              runbook_url: "docs/runbooks.md#replicas-differ"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#replicas-differ"
   - name: "ScatterReplicasDiffer does not fire: a member has not reported"
     interval: 15s
     input_series:
@@ -579,7 +579,7 @@ tests:
             exp_annotations:
               summary: "a: a node has served from a rolled-back disk"
               description: Acknowledged writes may have been lost. `scatterctl doctor` names the node.
-              runbook_url: "docs/runbooks.md#possibly-lost-writes"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#possibly-lost-writes"
   - name: "ScatterPossiblyLostWrites does not fire: the rolled-back node has not voted"
     interval: 15s
     input_series:
@@ -602,7 +602,7 @@ tests:
             exp_annotations:
               summary: "a: a node with a rolled-back or copied disk is refused"
               description: The node keeps its data, but does not vote. `scatterctl doctor` names it.
-              runbook_url: "docs/runbooks.md#held-node"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#held-node"
   - name: "ScatterHeldNode does not fire: the node is replaced within a minute"
     interval: 15s
     input_series:
@@ -629,12 +629,12 @@ tests:
             exp_annotations:
               summary: "a: the disk of node-1 is failing"
               description: Reads, flushes or compactions keep failing. The node's log names the file and the error.
-              runbook_url: "docs/runbooks.md#disk-failing"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#disk-failing"
           - exp_labels: {scatter_cluster: a, instance: node-2, severity: critical}
             exp_annotations:
               summary: "a: the disk of node-2 is failing"
               description: Reads, flushes or compactions keep failing. The node's log names the file and the error.
-              runbook_url: "docs/runbooks.md#disk-failing"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#disk-failing"
   - name: "ScatterDiskFailing does not fire: a repaired block, and a full disk"
     interval: 15s
     input_series:
@@ -661,7 +661,7 @@ tests:
             exp_annotations:
               summary: "a: a transaction has locked keys for 2m 0s"
               description: Requests for the locked keys fail. Usually the group that decides the transaction is down.
-              runbook_url: "docs/runbooks.md#stuck-transaction"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#stuck-transaction"
   - name: "ScatterStuckTransaction does not fire: slow transactions, and an outage of a minute"
     interval: 15s
     input_series:

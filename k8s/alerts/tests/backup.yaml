@@ -20,7 +20,7 @@ tests:
             exp_annotations:
               summary: "daily: the last backup is 1d 3h 0m 0s old"
               description: A restore would lose all writes since that backup. Check the backup job and its target.
-              runbook_url: "docs/runbooks.md#backup-old-or-missing"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#backup-old-or-missing"
       - {eval_time: 29h, alertname: ScatterBackupOld, exp_alerts: []}
   - name: "ScatterBackupOld: each cluster can have its own limit"
     interval: 5m
@@ -39,7 +39,7 @@ tests:
             exp_annotations:
               summary: "hourly: the last backup is 3h 0m 0s old"
               description: A restore would lose all writes since that backup. Check the backup job and its target.
-              runbook_url: "docs/runbooks.md#backup-old-or-missing"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#backup-old-or-missing"
       - eval_time: 28h
         alertname: ScatterBackupOld
         exp_alerts:
@@ -47,7 +47,7 @@ tests:
             exp_annotations:
               summary: "hourly: the last backup is 1d 3h 0m 0s old"
               description: A restore would lose all writes since that backup. Check the backup job and its target.
-              runbook_url: "docs/runbooks.md#backup-old-or-missing"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#backup-old-or-missing"
   - name: "ScatterBackupMissing: fires only if backups are scheduled and no node knows of one"
     interval: 5m
     input_series:
@@ -70,7 +70,7 @@ tests:
             exp_annotations:
               summary: "failing: there is no backup"
               description: Backups are scheduled, but none has succeeded. Check the backup job and its target.
-              runbook_url: "docs/runbooks.md#backup-old-or-missing"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#backup-old-or-missing"
   - name: "ScatterRestorePointOld: fires when a point is overdue, until any node knows that following has ended"
     interval: 5m
     input_series:
@@ -97,7 +97,7 @@ tests:
             exp_annotations:
               summary: "late: the last restore point is 25m 0s old"
               description: A restore would lose all writes since that point. Check the follower and its target.
-              runbook_url: "docs/runbooks.md#restore-point-old-or-missing"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#restore-point-old-or-missing"
       - {eval_time: 45m, alertname: ScatterRestorePointOld, exp_alerts: []}
   - name: "ScatterRestorePointMissing: fires only where a follower is expected, until its first point"
     interval: 5m
@@ -120,5 +120,5 @@ tests:
             exp_annotations:
               summary: "new: there is no restore point"
               description: Continuous backup is on, but has not succeeded. Check the follower and its target.
-              runbook_url: "docs/runbooks.md#restore-point-old-or-missing"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#restore-point-old-or-missing"
       - {eval_time: 80m, alertname: ScatterRestorePointMissing, exp_alerts: []}

@@ -18,7 +18,7 @@ tests:
             exp_annotations:
               summary: "stuck: keys have outlived their session by 2m 0s"
               description: The session's locks stay taken. Usually a group that owns one of its keys is down.
-              runbook_url: "docs/runbooks.md#stuck-session-cleanup"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#stuck-session-cleanup"
       - {eval_time: 4m, alertname: ScatterStuckSessionCleanup, exp_alerts: []}
   - name: "ScatterWatchResets: fires for lasting resets, but not for one burst"
     interval: 1m
@@ -34,5 +34,5 @@ tests:
             exp_annotations:
               summary: "slow: 6 watches are reset per minute"
               description: Watchers keep falling behind the history of changes, and list their whole range again.
-              runbook_url: "docs/runbooks.md#watch-resets"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#watch-resets"
       - {eval_time: 30m, alertname: ScatterWatchResets, exp_alerts: []}

@@ -16,12 +16,12 @@ tests:
             exp_annotations:
               summary: "frozen: a node runs, but makes no progress"
               description: Its groups may stop if another node does. `scatterctl doctor` names the node.
-              runbook_url: "docs/runbooks.md#node-stalled"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#node-stalled"
           - exp_labels: {scatter_cluster: behind, severity: warning}
             exp_annotations:
               summary: "behind: a node runs, but makes no progress"
               description: Its groups may stop if another node does. `scatterctl doctor` names the node.
-              runbook_url: "docs/runbooks.md#node-stalled"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#node-stalled"
       - {eval_time: 22m, alertname: ScatterNodeStalled, exp_alerts: []}
   - name: "ScatterChecksOverdue: fires only while the condition lasts"
     interval: 1m
@@ -36,5 +36,5 @@ tests:
             exp_annotations:
               summary: "stopped: a group has passed no replica check for three intervals"
               description: Wrong data can stay unnoticed. `scatterctl doctor` names the group.
-              runbook_url: "docs/runbooks.md#checks-overdue"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#checks-overdue"
       - {eval_time: 22m, alertname: ScatterChecksOverdue, exp_alerts: []}

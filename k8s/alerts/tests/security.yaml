@@ -14,7 +14,7 @@ tests:
             exp_annotations:
               summary: "a: the certificate of gateway-1 has 20% of its life left"
               description: After expiry, new connections to the program fail. A new certificate loads without a restart.
-              runbook_url: "docs/runbooks.md#certificate-near-its-end"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#certificate-near-its-end"
   - name: "ScatterCertificateEnds does not fire: a third is left, or there is no certificate"
     interval: 1m
     input_series:
@@ -37,7 +37,7 @@ tests:
             exp_annotations:
               summary: "a: the certificate of gateway-1 expires within a day, or has expired"
               description: After expiry, the program is not ready and new connections to it fail.
-              runbook_url: "docs/runbooks.md#certificate-near-its-end"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#certificate-near-its-end"
   - name: "ScatterCertificateEndsNow does not fire: ten hours are left of a day, or there is no certificate"
     interval: 1m
     input_series:
@@ -61,7 +61,7 @@ tests:
             exp_annotations:
               summary: "a: gateway-1 cannot load its certificates, auth file or issuer keys"
               description: The old files stay in effect, so nothing is granted or revoked. Invalid files block a restart.
-              runbook_url: "docs/runbooks.md#files-not-taken"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#files-not-taken"
   - name: "ScatterFilesNotTaken does not fire: the key comes two minutes after its certificate"
     interval: 1m
     input_series:
@@ -83,7 +83,7 @@ tests:
             exp_annotations:
               summary: "a: 2 programs are unprotected"
               description: These programs do not require TLS or authentication. Anyone who reaches them can read and write.
-              runbook_url: "docs/runbooks.md#unprotected"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#unprotected"
   - name: "ScatterUnprotected does not fire: the cluster is secured within half an hour"
     interval: 1m
     input_series:
@@ -104,7 +104,7 @@ tests:
             exp_annotations:
               summary: "a: 5 requests per second are rejected as forbidden"
               description: Likely causes are an expired token, a revoked permission, a rate limit or an intruder.
-              runbook_url: "docs/runbooks.md#refusals-rise"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#refusals-rise"
   - name: "ScatterRefusalsRise does not fire: a steady 2 per second, plus a few new rejections"
     interval: 1m
     input_series:
@@ -126,7 +126,7 @@ tests:
             exp_annotations:
               summary: "a: gateway-1 is dropping audit records"
               description: Admin operations and rejections go unrecorded. The disk is full or slow, or the file unwritable.
-              runbook_url: "docs/runbooks.md#audit-lines-lost"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#audit-lines-lost"
   - name: "ScatterAuditLost does not fire: the records were lost long ago"
     interval: 1m
     input_series:
@@ -148,7 +148,7 @@ tests:
             exp_annotations:
               summary: "a: programs have used different auth files for ten minutes"
               description: One program may accept a user that another rejects. A revoked token may still work.
-              runbook_url: "docs/runbooks.md#auth-files-differ"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#auth-files-differ"
   - name: "ScatterAuthFilesDiffer does not fire: one program is five minutes late, another has no file"
     interval: 1m
     input_series:
@@ -180,7 +180,7 @@ tests:
             exp_annotations:
               summary: "a: a user's last token expires within two weeks, or has expired"
               description: After expiry, the user gets 401. `scatterctl auth check` lists the expiry dates.
-              runbook_url: "docs/runbooks.md#token-near-its-end"
+              runbook_url: "http://127.0.0.1:8900/runbooks.html#token-near-its-end"
   - name: "ScatterTokenEnds does not fire: twenty days are left, or there is no token"
     interval: 1m
     input_series:

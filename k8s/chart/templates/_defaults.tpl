@@ -170,6 +170,7 @@ monitoring:
   rules:
     enabled: false
     labels: {}
+    runbookBaseUrl: http://127.0.0.1:8900/
   dashboards:
     enabled: false
     labels: {}

@@ -1,10 +1,11 @@
 {{- include "scatter.objects" (list . "monitoring" "PrometheusRule" "ConfigMap") }}
 
-{{/* Wraps the Prometheus rule files in `alerts/`, unchanged. */}}
+{{/* Wraps the Prometheus rule files in `alerts/`, and changes only the address of their runbooks. */}}
 {{- define "scatter.monitoring.PrometheusRule" -}}
 {{- $groups := list }}
+{{- $manual := print (trimSuffix "/" .Values.monitoring.rules.runbookBaseUrl) "/" }}
 {{- range $path, $bytes := .Files.Glob "alerts/*.yaml" }}
-{{- $groups = concat $groups (fromYaml (toString $bytes)).groups }}
+{{- $groups = concat $groups (toString $bytes | replace "http://127.0.0.1:8900/" $manual | fromYaml).groups }}
 {{- end }}
 {{- if and .Values.monitoring.rules.enabled $groups }}
 apiVersion: monitoring.coreos.com/v1

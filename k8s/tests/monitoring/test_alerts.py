@@ -49,7 +49,8 @@ def test_alert_has_runbook_and_uses_documented_metrics(rule: dict) -> None:
     assert rule["labels"]["severity"] in ("critical", "warning")
     assert set(rule["annotations"]) == {"summary", "description", "runbook_url"}
     page, anchor = rule["annotations"]["runbook_url"].split("#")
-    assert anchor in anchors(TOP / page)
+    assert page == "http://127.0.0.1:8900/runbooks.html"
+    assert anchor in anchors(TOP / "docs/runbooks.md")
     for selector in selectors(rule["expr"]):
         assert selector.name in documented() | BUILT_IN_SERIES | OPTIONAL_SERIES, (
             f"docs/reference/metrics.md has no {selector.name}"
