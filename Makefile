@@ -25,7 +25,7 @@ REST :=
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
 .PHONY: bench paper python-test recipes external-test consul-test deps-test
 .PHONY: test-all test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
-.PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
+.PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods book
 
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
@@ -117,6 +117,10 @@ images: deps ## Builds and checks the images; FROM_SOURCE=1 compiles in a contai
 
 package: deps ## Writes the Debian package into dist/
 	@exec scripts/package.sh $(ARGS)
+
+book: ## Builds the manual in target/book and checks its links; SERVE=1 serves it at the address that alerts link to
+	@python3 -B -X utf8 scripts/book.py "$(TARGET)/book"
+	@$(if $(filter 1,$(SERVE)),exec python3 -m http.server --bind 127.0.0.1 --directory "$(TARGET)/book" 8900)
 
 settings: deps ## Generates the settings reference and the chart's schema from the sample settings
 	WRITE_SETTINGS=1 cargo test -q -p scatter-service --test main settings_reference

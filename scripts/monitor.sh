@@ -88,6 +88,7 @@ else
 fi
 cat <<END
   firing alerts              curl http://$address/api/v1/alerts
+  the alerts' runbooks       make book SERVE=1
   dashboards                 add http://$address to Grafana as a data source; import k8s/chart/dashboards/*.json
 END
 wait "$pid"

@@ -238,6 +238,9 @@ find_actionlint() { conda actionlint=1.7.12 actionlint; }
 
 find_cargo-deny() { conda cargo-deny=0.19.0 cargo-deny; }
 
+# scripts/licences/manual.md has the notices of the assets that this version bundles.
+find_mdbook() { conda mdbook=0.5.2 mdbook; }
+
 # SeaweedFS is the S3 server of the tests.
 find_weed() { conda seaweedfs=4.18 weed; }
 
