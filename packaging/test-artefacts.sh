@@ -29,6 +29,9 @@ check_tarball() {
     mkdir "$unpacked"
     tar --extract --file "$out/scatter-$tag-linux-$(uname -m).tar.gz" --directory "$unpacked" --strip-components=1
     for name in LICENSE CHANGELOG.md; do cmp $name "$unpacked/$name"; done
+    for name in index.html runbooks.html source/scripts/licences/manual.html; do
+        [ -s "$unpacked/manual/$name" ] || fail "the manual lacks $name"
+    done
     for name in scatter-{node,gateway,admin}; do
         env -i "$unpacked/bin/$name" --config "$unpacked/settings/$name.sample.toml" --print-config >/dev/null
     done
@@ -57,6 +60,7 @@ check_package() {
     [[ $(dpkg-deb --field "${package[0]}" Description) = *"commit $commit."* ]] || fail "the package lacks the commit"
     dpkg-deb --extract "${package[0]}" "$work/package"
     cmp "$work/package/usr/share/doc/scatter/$notices" "$unpacked/$notices"
+    diff --recursive --brief "$work/package/usr/share/doc/scatter/manual" "$unpacked/manual"
     grep -q -F $notices "$work/package/usr/share/doc/scatter/copyright" || fail "the package's copyright omits $notices"
     for name in "${programs[@]}"; do cmp "$work/package/usr/bin/$name" "$unpacked/bin/$name"; done
 }

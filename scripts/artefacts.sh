@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the artefacts of a release and their SHA256SUMS: a tarball of the programs, the Debian package, the images,
-# the Helm chart and the Python wheel and sdist. Needs root, for the images.
+# Builds the artefacts of a release and their SHA256SUMS: a tarball of the programs and the manual, the Debian package,
+# the images, the Helm chart and the Python wheel and sdist. Needs root, for the images.
 #
 #   scripts/artefacts.sh            compiles an unmodified commit and replaces dist/release; same as `make dist`
 #   scripts/artefacts.sh --debug    takes the debug build of any tree, or SCATTER_PROGRAMS, and replaces dist/debug;
@@ -31,6 +31,8 @@ pack_programs() {
     install -D -t "$work/$name/bin" "${programs[@]/#/dist/}"
     install -D -m 644 -t "$work/$name/settings" crates/{node,gateway,admin}/scatter-*.sample.toml
     install -m 644 -t "$work/$name" LICENSE CHANGELOG.md dist/THIRD-PARTY-NOTICES.txt
+    # scripts/package.sh has built the manual.
+    cp -r dist/package/manual "$work/$name"
     tar --create --gzip --file "$work/out/$name.tar.gz" --directory "$work" --sort=name \
         --owner=0 --group=0 --numeric-owner "$name"
 }
@@ -65,7 +67,7 @@ case $* in
     *) fail "usage: scripts/artefacts.sh [--debug]" ;;
 esac
 [ "$(id -u)" = 0 ] || fail "building and checking the images needs root"
-scripts/tools.sh dpkg-shlibdeps buildah mmdebstrap hadolint ip cargo-deb >/dev/null
+scripts/tools.sh dpkg-shlibdeps buildah mmdebstrap hadolint ip mdbook cargo-deb >/dev/null
 helm=$(scripts/tools.sh helm)
 python=$(scripts/python.sh python/tests/requirements.txt)
 

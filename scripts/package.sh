@@ -9,7 +9,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 servers=(node gateway admin)
-# Staging directory for sample settings, manual pages and shell completions.
+# Staging directory for sample settings, manual pages, shell completions and the manual.
 extras=dist/package
 
 # Writes the sample settings with every default commented out, so that a copy picks up the defaults of later releases.
@@ -19,7 +19,7 @@ write_sample() {
         "crates/$1/scatter-$1.sample.toml" >"$extras/etc/$1.sample.toml"
 }
 
-# Generates the sample settings, manual pages and shell completions.
+# Generates the sample settings, manual pages, shell completions and the manual.
 write_extras() {
     local name program
     rm -rf "$extras"
@@ -37,9 +37,10 @@ write_extras() {
     dist/scatterctl completions fish >"$extras/fish/scatterctl.fish"
     dist/scatterctl completions zsh >"$extras/zsh/_scatterctl"
     gzip -9 -n "$extras"/man?/*
+    python3 -B -X utf8 scripts/book.py "$extras/manual"
 }
 
-cargo_deb=$(scripts/tools.sh dpkg-shlibdeps cargo-deb | tail -n 1)
+cargo_deb=$(scripts/tools.sh dpkg-shlibdeps mdbook cargo-deb | tail -n 1)
 scripts/dist.sh "$@" >&2
 write_extras
 IFS=' ()' read -r _ version commit < <(dist/scatterctl --version)
