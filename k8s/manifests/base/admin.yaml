@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/component: admin
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-admin
 spec:
   ingress:
@@ -33,7 +33,7 @@ metadata:
     app.kubernetes.io/component: admin
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-admin
 spec:
   ports:
@@ -53,7 +53,7 @@ metadata:
     app.kubernetes.io/component: admin
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-admin
 spec:
   replicas: 1
@@ -87,7 +87,7 @@ spec:
               value: '5000'
             - name: SCATTER_HTTP__LISTEN
               value: 0.0.0.0:8081
-          image: scatter-admin:0.4.0
+          image: scatter-admin:0.5.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6

@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-gateway
 spec:
   ingress:
@@ -27,7 +27,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-gateway
 spec:
   maxUnavailable: 1
@@ -45,7 +45,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-gateway
 spec:
   ports:
@@ -66,7 +66,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-gateway
 spec:
   replicas: 2
@@ -104,7 +104,7 @@ spec:
               value: '5000'
             - name: SCATTER_HTTP__LISTEN
               value: 0.0.0.0:8080
-          image: scatter-gateway:0.4.0
+          image: scatter-gateway:0.5.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6

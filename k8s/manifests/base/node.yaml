@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-node
 spec:
   ingress:
@@ -33,7 +33,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-node
 spec:
   maxUnavailable: 1
@@ -51,7 +51,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-peers
 spec:
   clusterIP: None
@@ -77,7 +77,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-node
 spec:
   persistentVolumeClaimRetentionPolicy:
@@ -132,7 +132,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
-          image: scatter-node:0.4.0
+          image: scatter-node:0.5.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
             failureThreshold: 6

@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/component: security
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-security
 data:
   revoked.pem: ''
@@ -18,7 +18,7 @@ metadata:
     app.kubernetes.io/component: security
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-root
 spec:
   commonName: scatter authority
@@ -40,7 +40,7 @@ metadata:
     app.kubernetes.io/component: security
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-node
 spec:
   commonName: node
@@ -69,7 +69,7 @@ metadata:
     app.kubernetes.io/component: security
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-gateway
 spec:
   commonName: gateway
@@ -99,7 +99,7 @@ metadata:
     app.kubernetes.io/component: security
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-admin
 spec:
   commonName: admin
@@ -129,7 +129,7 @@ metadata:
     app.kubernetes.io/component: security
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-self
 spec:
   selfSigned: {}
@@ -141,7 +141,7 @@ metadata:
     app.kubernetes.io/component: security
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter
 spec:
   ca:

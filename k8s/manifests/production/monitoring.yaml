@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter
 spec:
   groups:
@@ -432,7 +432,7 @@ metadata:
     app.kubernetes.io/component: admin
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-admin
 spec:
   endpoints:
@@ -473,7 +473,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-gateway
 spec:
   endpoints:
@@ -514,7 +514,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-node
 spec:
   endpoints:

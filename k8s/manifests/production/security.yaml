@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/component: admin
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-admin
 spec:
   ports:
@@ -22,7 +22,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-gateway
 spec:
   ports:
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-peers
 spec:
   ports:
@@ -54,7 +54,7 @@ metadata:
     app.kubernetes.io/component: admin
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-admin
 spec:
   template:
@@ -117,7 +117,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-gateway
 spec:
   template:
@@ -180,7 +180,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
   name: scatter-node
 spec:
   template:
