@@ -143,7 +143,7 @@ planted: deps ## Checks that the simulator catches every planted bug
 compare: deps ## Checks that the simulator behaves as at commit BASE (default HEAD)
 	@exec python3 -B scripts/compare.py $(or $(BASE),HEAD) $(ARGS)
 
-model: deps ## Model-checks group operations exhaustively (takes minutes); MODEL=planted checks the planted bugs
+model: deps ## Model-checks group operations, except with demotions; MODEL=planted checks the planted bugs
 	@exec cargo run -q --release -p scatter-model -- $(MODEL) $(ARGS)
 
 loom: deps ## Checks the read gate under every interleaving of threads

@@ -86,7 +86,9 @@ impl World {
     fn begin_gossip(&mut self, host: usize) -> bool {
         let Some(rules) = &self.plan.policies else { return false };
         let announced = Some(scatter_gossip::Announced::new(&rules.settings_of(host)));
-        let settings = scatter_gossip::Settings { announced, host: rules.machine(host), ..rules.gossip.clone() };
+        let zone_choice = rules.settings_of(host).zone_choice(&self.profile(host).zone);
+        let settings =
+            scatter_gossip::Settings { announced, zone_choice, host: rules.machine(host), ..rules.gossip.clone() };
         if self.hosts[host].process.as_ref().is_some_and(|process| process.gossip.is_some()) {
             return true;
         }

@@ -136,7 +136,7 @@ impl Node {
         let (Some(replica), now) = (self.replicas.get(&group), self.now.instant) else { return Vec::new() };
         let peers = replica.as_leader().into_iter().flat_map(|leader| leader.peers.values());
         let lagging = peers.filter(|peer| {
-            let is_silent = now.since(peer.replied_at) > (self.config.election_max + peer.round_trip) * 2;
+            let is_silent = self.network.is_silent(peer.name.node, peer.replied_at, self.config.election_max * 2, now);
             is_silent || now < peer.rebuilds_until || peer.next <= replica.state.decided
         });
         lagging.map(|peer| peer.name.node).collect()

@@ -174,6 +174,7 @@ impl Driver {
             }
             self.serving.leadership.set(group, found);
             self.is_view_outdated = true;
+            self.record_campaign(group);
             if leads(known) && !leads(found) {
                 self.apply.push(Job::Deposed(group));
             }

@@ -45,4 +45,10 @@ pub(super) fn add(plan: &mut Plan, seed: u64) {
         Profile::Damage => plan.faults.extend(super::damage::REMOVALS.into_iter().chain([Fault::Members; 4])),
         _ => {}
     }
+    if let Some(policies) = plan.policies.as_mut().filter(|policies| policies.zones > 0)
+        && random.permille(333)
+    {
+        // The last choice names a zone without nodes.
+        policies.settings.leader_zone = format!("zone-{}", random.index(policies.zones + 1));
+    }
 }
