@@ -1,14 +1,18 @@
 //! Three distant sites as network namespaces. Needs root, iproute2 and `/dev/net/tun`.
 //!
-//! Packets between sites pass through a delay line, so the kernel needs no netem. The harness runs in a fourth
-//! namespace, the *hub*, which reaches every site without delay. No namespace has a route to anywhere else. The
-//! namespaces have no names, so the kernel removes them even if the harness is killed.
+//! Packets between sites pass through a delay line, which applies each [`Link`]'s delay, rate and losses, so the kernel
+//! needs no netem. The harness runs in a fourth namespace, the *hub*, which reaches every site without delay. No
+//! namespace has a route to anywhere else. The namespaces have no names, so the kernel removes them even if the harness
+//! is killed.
 
 mod delay_line;
+mod link;
 mod vanish;
 
 use crate::namespace::{Namespace, ip};
 use delay_line::DelayLine;
+pub use link::Link;
+use std::array::from_fn;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -18,7 +22,12 @@ use std::time::{Duration, Instant};
 
 /// The paper's round trips in milliseconds: a to b, a to c, and b to c.
 pub const PAPER_ROUND_TRIPS: [u64; 3] = [38, 79, 82];
-const NAMES: [&str; 3] = ["a", "b", "c"];
+/// The number of sites.
+pub const COUNT: usize = 3;
+/// The addresses of the sites, which the certificates of their servers must name.
+pub const ADDRESSES: [Ipv4Addr; COUNT] =
+    [Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2), Ipv4Addr::new(192, 0, 2, 3)];
+const NAMES: [&str; COUNT] = ["a", "b", "c"];
 const HUB: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
 /// The ports of the sites' outgoing connections, which lie above those that [`crate::ports`] reserves for servers.
 const EPHEMERAL_PORTS: &str = "32768 65535";
@@ -50,8 +59,8 @@ impl Site {
     }
 
     /// Creates a site, and links it to the namespace of the calling thread.
-    fn new(name: &'static str, number: u8) -> io::Result<Self> {
-        let (address, namespace) = (Ipv4Addr::new(192, 0, 2, number), Namespace::new()?);
+    fn new(name: &'static str, address: Ipv4Addr) -> io::Result<Self> {
+        let namespace = Namespace::new()?;
         ip(&format!("link add to-{name} up type veth peer name hub netns {}", namespace.path()))?;
         ip(&format!("address add {HUB} peer {address} dev to-{name}"))?;
         namespace.run(|| {
@@ -63,11 +72,30 @@ impl Site {
     }
 }
 
+/// The bytes that the links have carried, by the indices of source and destination. They include IP headers, and omit
+/// dropped packets.
+#[derive(Clone, Copy, Debug)]
+pub struct Traffic(pub [[u64; COUNT]; COUNT]);
+
+impl Traffic {
+    /// Returns the bytes that were carried after `earlier`.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Self {
+        Self(from_fn(|from| from_fn(|to| self.0[from][to] - earlier.0[from][to])))
+    }
+
+    /// Returns the bytes of the busiest direction.
+    #[must_use]
+    pub fn busiest(self) -> u64 {
+        self.0.into_iter().flatten().max().unwrap_or(0)
+    }
+}
+
 /// The sites and the links between them. Several testbeds can exist at once, each in its own thread.
 #[derive(Debug)]
 pub struct Sites {
     sites: Vec<Site>,
-    round_trips: [u64; 3],
+    links: [Link; 3],
     line: DelayLine,
 }
 
@@ -75,7 +103,12 @@ impl Sites {
     /// Creates the sites, checks their round trips, and runs `experiment` at the hub. `round_trips` has the order and
     /// unit of [`PAPER_ROUND_TRIPS`].
     pub fn with<T>(round_trips: [u64; 3], experiment: impl FnOnce(&Self) -> T) -> io::Result<T> {
-        let run = || Namespace::new()?.run(|| Self::new(round_trips).map(|sites| experiment(&sites)))?;
+        Self::with_links(round_trips.map(Duration::from_millis).map(Link::new), experiment)
+    }
+
+    /// Like [`Self::with`], for links that may also have a rate and losses.
+    pub fn with_links<T>(links: [Link; 3], experiment: impl FnOnce(&Self) -> T) -> io::Result<T> {
+        let run = || Namespace::new()?.run(|| Self::new(links).map(|sites| experiment(&sites)))?;
         run().map_err(|error| {
             io::Error::new(error.kind(), format!("creating the sites (needs root, iproute2 and /dev/net/tun): {error}"))
         })
@@ -90,21 +123,28 @@ impl Sites {
     /// Returns the round trip between the sites with these indices.
     #[must_use]
     pub const fn round_trip(&self, one: usize, other: usize) -> Duration {
-        round_trip(self.round_trips, one, other)
+        link(self.links, one, other).round_trip
     }
 
     /// Returns the bytes that have passed between sites, including IP headers.
     #[must_use]
     pub fn bytes_between_sites(&self) -> u64 {
-        self.line.bytes()
+        self.traffic().0.as_flattened().iter().sum()
     }
 
-    fn new(round_trips: [u64; 3]) -> io::Result<Self> {
-        let sites = NAMES.into_iter().zip(1..).map(|(name, number)| Site::new(name, number));
+    /// Returns the bytes that each direction of each link has carried so far.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        self.line.traffic()
+    }
+
+    fn new(links: [Link; 3]) -> io::Result<Self> {
+        let sites = NAMES.into_iter().zip(ADDRESSES).map(|(name, address)| Site::new(name, address));
         let sites = sites.collect::<io::Result<Vec<_>>>()?;
-        let line = DelayLine::start(&sites, move |from, to| round_trip(round_trips, from, to) / 2)?;
-        let sites = Self { sites, round_trips, line };
+        let line = DelayLine::start(&sites, |from, to| link(links, from, to))?;
+        let sites = Self { sites, links, line };
         [(0, 1), (0, 2), (1, 2)].into_iter().try_for_each(|(one, other)| sites.check_link(one, other))?;
+        sites.line.start_losses();
         Ok(sites)
     }
 
@@ -129,6 +169,6 @@ impl Sites {
     }
 }
 
-const fn round_trip(round_trips: [u64; 3], one: usize, other: usize) -> Duration {
-    Duration::from_millis(if one == other { 0 } else { round_trips[one + other - 1] })
+const fn link(links: [Link; 3], one: usize, other: usize) -> Link {
+    if one == other { Link::new(Duration::ZERO) } else { links[one + other - 1] }
 }
