@@ -153,17 +153,29 @@ impl Cluster {
 
     /// Configures a gateway without starting it.
     pub fn prepare_gateway(&mut self) -> &mut Member {
+        self.prepare_gateway_at(None)
+    }
+
+    /// Like [`Self::prepare_gateway`], at `site` if there is one.
+    pub fn prepare_gateway_at(&mut self, site: Option<&Site>) -> &mut Member {
         let seeds = self.peers();
-        let gateway = self.gateway.insert(self.member("scatter-gateway", "gateway", None));
+        let gateway = self.gateway.insert(self.member("scatter-gateway", "gateway", site));
         gateway.configure(&seeds);
+        gateway
+    }
+
+    /// Configures a gateway that runs at `site`, without starting it. The caller owns the process.
+    #[must_use]
+    pub fn gateway_at(&self, site: &Site) -> Member {
+        let mut gateway = self.member("scatter-gateway", &format!("gateway-{}", site.name), Some(site));
+        gateway.configure(&self.peers());
         gateway
     }
 
     /// Starts a gateway that runs at `site` and prefers its zone. The caller owns the process.
     #[must_use]
     pub fn start_gateway_at(&self, site: &Site) -> Member {
-        let mut gateway = self.member("scatter-gateway", &format!("gateway-{}", site.name), Some(site));
-        gateway.configure(&self.peers());
+        let mut gateway = self.gateway_at(site);
         gateway.set("client.zone", site.name);
         gateway.start();
         gateway.wait_ready();
@@ -188,8 +200,13 @@ impl Cluster {
 
     /// Configures an admin server without starting it.
     pub fn prepare_admin(&mut self) -> &mut Member {
+        self.prepare_admin_at(None)
+    }
+
+    /// Like [`Self::prepare_admin`], at `site` if there is one.
+    pub fn prepare_admin_at(&mut self, site: Option<&Site>) -> &mut Member {
         let seeds = self.peers();
-        let admin = self.admin.insert(self.member("scatter-admin", "admin", None));
+        let admin = self.admin.insert(self.member("scatter-admin", "admin", site));
         // Disable the admin server's cache of the cluster's state, because tests query that state right after a change.
         admin.set("admin.keep_ms", "0");
         admin.configure(&seeds);

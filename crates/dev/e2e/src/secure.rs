@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, Member};
 use crate::http::{self, Credentials};
 use scatter_auth::{starter, token};
+use scatter_testbed::sites::Site;
 pub use scatter_tls::issue::AUTHORITY;
 use scatter_tls::issue::{self, Authority};
 use std::path::{Path, PathBuf};
@@ -28,8 +29,19 @@ impl Security {
     /// If a file cannot be written.
     #[must_use]
     pub fn create(dir: &Path) -> Self {
+        Self::create_at(dir, &[])
+    }
+
+    /// Like [`Self::create`], with certificates that are also valid at `sites`.
+    ///
+    /// # Panics
+    /// If a file cannot be written.
+    #[must_use]
+    pub fn create_at(dir: &Path, sites: &[Site]) -> Self {
+        let mut hosts = issue::LOCAL_HOSTS.map(str::to_owned).to_vec();
+        hosts.extend(sites.iter().map(|site| site.address.to_string()));
         let authority = Authority::create(dir, CLUSTER).expect("a root certificate");
-        authority.sign_programs(CLUSTER, &issue::LOCAL_HOSTS.map(str::to_owned)).expect("certificates");
+        authority.sign_programs(CLUSTER, &hosts).expect("certificates");
         starter::create(dir, token::DEFAULT_LIFETIME_DAYS).expect("an auth file");
         Self { dir: dir.to_owned(), authority }
     }

@@ -17,6 +17,7 @@ mod cuts;
 mod damaged_blocks;
 mod demotions;
 mod disk_copies;
+mod distant_sites;
 mod dns_rebinding;
 mod failure_domains;
 mod feature_levels;
