@@ -48,6 +48,8 @@ pub enum Command {
     Follow(crate::backup::follow::FollowOptions),
     /// Measure snapshots of eight groups under constant writes, with network delay. Needs root.
     Snapshots(crate::scans::snapshots::SnapshotOptions),
+    /// Measure writes, features and copies across distant sites and thin links, with TLS and tokens. Needs root.
+    Sites(crate::sites::SitesOptions),
     /// Compare watches, sessions and locks with etcd.
     Coordination(crate::coordination::CoordinationOptions),
     /// Compare Scatter's Consul API with Consul.

@@ -231,16 +231,28 @@ impl Cluster {
         programs: &Programs,
         dir: &Path,
     ) -> Result<Member, BoxError> {
-        let name = format!("gateway-{}", site.name);
-        let mut gateway = Member::new(programs.scatter.join("scatter-gateway"), &name, dir, Some(site))?;
-        gateway.configure(&Vec::from_iter(self.seeds.iter().map(ToString::to_string)).join(","));
-        gateway.set("cluster.name", NAME);
-        if let Some(zone) = zone {
-            gateway.set("client.zone", zone);
-        }
-        gateway.launch()?;
-        gateway.wait_until(|endpoint| is_ready(self.system, &self.operator, endpoint))?;
-        Ok(gateway)
+        let settings = Vec::from_iter(zone.map(|zone| format!("client.zone={zone}")));
+        self.start_server("gateway", site, &Setup::default(), &settings, programs, dir)
+    }
+
+    /// Starts another `gateway` or `admin` server at `site`, with the settings `own` and the common ones of `setup`.
+    /// Waits until it is ready.
+    pub(crate) fn start_server(
+        &self,
+        program: &str,
+        site: &Site,
+        setup: &Setup,
+        own: &[String],
+        programs: &Programs,
+        dir: &Path,
+    ) -> Result<Member, BoxError> {
+        let name = format!("{program}-{}", site.name);
+        let mut server = Member::new(programs.scatter.join(format!("scatter-{program}")), &name, dir, Some(site))?;
+        server.configure(&Vec::from_iter(self.seeds.iter().map(ToString::to_string)).join(","));
+        setup.apply(&mut server, program, own)?;
+        server.launch()?;
+        server.wait_until(|endpoint| is_ready(self.system, &self.operator, endpoint))?;
+        Ok(server)
     }
 
     fn launch(mut self) -> Result<Self, BoxError> {

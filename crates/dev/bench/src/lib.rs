@@ -4,7 +4,8 @@
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] runs the servers, and [`process`] reads their resource usage.
 //! - [`compare`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
-//!   [`transactions`], [`coordination`], [`consul`], [`field`], [`chirp`] and [`paper`] implement those subcommands.
+//!   [`transactions`], [`coordination`], [`consul`], [`field`], [`sites`], [`chirp`] and [`paper`] implement those
+//!   subcommands.
 //! - [`deployed`] repeats the rounds of [`compare`] with TLS, tokens and eight groups.
 //! - [`release`] alternates the last release and this one.
 
@@ -44,6 +45,7 @@ pub mod response;
 pub mod scale;
 pub mod scans;
 pub mod security;
+pub mod sites;
 pub mod socket;
 mod steady;
 pub mod table;

@@ -17,7 +17,7 @@ use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
     backup, batches, chirp, compare, consul, coordination, deployed, field, floor, full, groups, host, interrupt, load,
-    neighbours, options, paper, process, release, scale, scans, security, transactions,
+    neighbours, options, paper, process, release, scale, scans, security, sites, transactions,
 };
 
 fn main() -> ExitCode {
@@ -39,6 +39,7 @@ fn main() -> ExitCode {
         Command::Backup(options) => run_backup(&options),
         Command::Follow(options) => run_follow(&options),
         Command::Snapshots(options) => run_snapshots(&options),
+        Command::Sites(options) => run_sites(&options),
         Command::Coordination(options) => run_coordination(&options),
         Command::Consul(options) => run_consul(&options),
         Command::Chirp(options) => chirp::run(&options),
@@ -266,6 +267,12 @@ fn run_snapshots(options: &scans::snapshots::SnapshotOptions) -> Result<(), BoxE
     interrupt::listen()?;
     let (programs, dir) = prepare(&options.paths)?;
     scans::snapshots::run(options, &programs, dir.path())
+}
+
+fn run_sites(options: &sites::SitesOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    sites::run(options, &programs, dir.path())
 }
 
 fn run_coordination(options: &coordination::CoordinationOptions) -> Result<(), BoxError> {

@@ -1,7 +1,7 @@
 //! `scatter-bench paper`: the experiments of docs/reference/evaluation.md that need neither churn nor a model.
 
 mod quotas;
-mod sites;
+pub(crate) mod sites;
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;

@@ -1,12 +1,12 @@
 //! The experiments across distant sites. The harness reaches every server without delay, so a request to a server
 //! takes as long as for a client at that server's site.
 
-mod cases;
+pub(crate) mod cases;
 mod deployment;
 mod elections;
 mod operations;
 mod placement;
-mod requests;
+pub(crate) mod requests;
 mod rounds;
 mod zone_reads;
 

@@ -98,7 +98,7 @@ fn pair(number: u64) -> (String, Bytes) {
 }
 
 /// Waits until a new cluster has reached the feature level that snapshots of a busy range need.
-fn wait_for_marks(gateway: SocketAddr) -> Result<(), BoxError> {
+pub(crate) fn wait_for_marks(gateway: SocketAddr) -> Result<(), BoxError> {
     let begun = Instant::now();
     loop {
         match probe::post(gateway, "/v1/marks", "", TIMEOUT)? {

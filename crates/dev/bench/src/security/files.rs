@@ -8,6 +8,7 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_auth::token;
+use scatter_testbed::sites;
 use scatter_tls::issue::{self, Authority};
 use serde_json::json;
 
@@ -28,7 +29,8 @@ pub(crate) struct Files {
 
 impl Files {
     pub(crate) fn create(dir: &Path) -> Result<Self, BoxError> {
-        Authority::create(dir, NAME)?.sign_programs(NAME, &issue::LOCAL_HOSTS.map(str::to_owned))?;
+        let hosts = [issue::LOCAL_HOSTS.map(str::to_owned), sites::ADDRESSES.map(|address| address.to_string())];
+        Authority::create(dir, NAME)?.sign_programs(NAME, hosts.as_flattened())?;
         let (key, keys) = (Ed25519KeyPair::generate()?, dir.join("keys.json"));
         let set =
             json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.public_key()) }] });

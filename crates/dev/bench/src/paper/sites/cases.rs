@@ -10,7 +10,7 @@ use crate::table::spread;
 
 /// Runs `work` for each item in its own thread, which starts in the caller's network namespace. A server that `work`
 /// starts ends with that thread.
-pub(super) fn at_once<I: Send, T: Send>(
+pub(crate) fn at_once<I: Send, T: Send>(
     items: impl IntoIterator<Item = I>,
     work: impl Fn(I) -> Result<T, BoxError> + Sync,
 ) -> impl Iterator<Item = Result<T, BoxError>> {
@@ -43,11 +43,11 @@ pub(super) fn salvage<T: Default>(
     Ok(results)
 }
 
-pub(super) fn millis(time: Duration) -> f64 {
+pub(crate) fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-pub(super) fn median(times: &[f64]) -> f64 {
+pub(crate) fn median(times: &[f64]) -> f64 {
     spread(times.iter().copied()).map_or(f64::NAN, |spread| spread.median)
 }
 
@@ -61,7 +61,7 @@ pub(super) fn gain(before: f64, after: f64) -> f64 {
 }
 
 /// Formats a value with about three digits.
-pub(super) fn number(value: f64) -> String {
+pub(crate) fn number(value: f64) -> String {
     match value.abs() {
         size if !size.is_finite() => "–".to_owned(),
         ..10.0 => format!("{value:.2}"),

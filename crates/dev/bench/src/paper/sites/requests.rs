@@ -11,25 +11,25 @@ use crate::measure::Tally;
 use crate::workload::{Values, Workload};
 use crate::{interrupt, probe};
 
-pub(super) const VALUE_BYTES: usize = 256;
+pub(crate) const VALUE_BYTES: usize = 256;
 const KEYS: u64 = 16;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Two heartbeat intervals.
 const MAX_JITTER: Duration = Duration::from_millis(100);
 
 /// A key and its random value.
-pub(super) struct Pair {
+pub(crate) struct Pair {
     path: String,
     value: String,
 }
 
 impl Pair {
-    pub(super) fn new(key: &str, value_bytes: usize) -> Self {
+    pub(crate) fn new(key: &str, value_bytes: usize) -> Self {
         Self { path: format!("/v1/kv/{key}"), value: String::from_utf8_lossy(&Values::Text.value(value_bytes)).into() }
     }
 
     /// Writes the value, and returns the time taken.
-    pub(super) fn put(&self, endpoint: SocketAddr) -> Result<f64, BoxError> {
+    pub(crate) fn put(&self, endpoint: SocketAddr) -> Result<f64, BoxError> {
         Ok(self.send(endpoint, "PUT", &self.value)?.0)
     }
 
@@ -56,7 +56,7 @@ impl Pair {
 }
 
 /// Returns a random pause, which keeps requests from falling into step with the servers' timers.
-pub(super) fn jitter() -> Duration {
+pub(crate) fn jitter() -> Duration {
     MAX_JITTER.mul_f64(rand::random())
 }
 

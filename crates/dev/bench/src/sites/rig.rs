@@ -1,0 +1,148 @@
+//! A cluster with TLS and tokens that has a node and a gateway at each site, and the small writes of its clients.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use scatter_auth::token;
+use scatter_testbed::http::{Connection, Reply, Request};
+use scatter_testbed::sites::{COUNT, Link, Site, Sites};
+
+use crate::cluster::{Cluster, Member, Programs, Setup};
+use crate::error::BoxError;
+use crate::paper::sites::cases::{at_once, millis};
+use crate::paper::sites::requests::{Pair, VALUE_BYTES, jitter};
+use crate::security::files::Files;
+use crate::socket::Credentials;
+use crate::{interrupt, probe};
+
+/// The time limit of a socket operation. It exceeds the longest timeout of a request.
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(90);
+const MAX_VALUE: &str = "api.maximum_value_bytes=8388608";
+
+/// Node `i` and gateway `i` run at site `i`. The admin server runs at the hub.
+pub(super) struct Rig<'a> {
+    pub(super) sites: &'a Sites,
+    pub(super) link: Link,
+    pub(super) cluster: Cluster,
+    pub(super) gateways: Vec<Member>,
+    /// A further node of the first site, which has not started.
+    pub(super) spare: Vec<Member>,
+    setup: Setup,
+    programs: &'a Programs,
+    dir: &'a Path,
+}
+
+/// The outcomes of one client's writes.
+#[derive(Default)]
+pub(super) struct Writes {
+    /// The milliseconds that each successful write took.
+    pub(super) times: Vec<f64>,
+    pub(super) failed: usize,
+}
+
+impl Writes {
+    /// Sends one write, without a retry.
+    pub(super) fn send(&mut self, connection: &mut Connection, request: Request<'_>) {
+        let sent = Instant::now();
+        match call(connection, request) {
+            Ok(_) => self.times.push(millis(sent.elapsed())),
+            Err(error) => {
+                eprintln!("{error}");
+                self.failed += 1;
+            }
+        }
+    }
+
+    /// Returns the cell that counts the failed writes.
+    pub(super) fn failures(&self) -> String {
+        format!("{} of {}", self.failed, self.failed + self.times.len())
+    }
+}
+
+impl Rig<'_> {
+    /// Starts the sites and the cluster, writes a key at each site, runs `experiment`, and removes everything.
+    pub(super) fn with(
+        link: Link,
+        programs: &Programs,
+        dir: &Path,
+        experiment: impl FnOnce(&mut Rig<'_>) -> Result<(), BoxError>,
+    ) -> Result<(), BoxError> {
+        let dir = tempfile::tempdir_in(dir)?;
+        let dir = dir.path();
+        Sites::with_links([link; 3], |sites| {
+            let setup = setup(sites, dir)?;
+            let (mut cluster, spare) = Cluster::start_with(&setup, programs, dir)?;
+            cluster.gateway = None;
+            let mut rig = Rig { sites, link, cluster, gateways: Vec::new(), spare, setup, programs, dir };
+            for site in sites.all() {
+                let gateway = rig.start_server("gateway", site, &[MAX_VALUE, &format!("client.zone={}", site.name)])?;
+                Pair::new("warm-up", VALUE_BYTES).put(gateway.http)?;
+                rig.gateways.push(gateway);
+            }
+            experiment(&mut rig)
+        })?
+    }
+
+    /// Starts a gateway or an admin server at `site`, and waits until it is ready.
+    pub(super) fn start_server(&self, program: &str, site: &Site, settings: &[&str]) -> Result<Member, BoxError> {
+        let settings = Vec::from_iter(settings.iter().map(ToString::to_string));
+        self.cluster.start_server(program, site, &self.setup, &settings, self.programs, self.dir)
+    }
+
+    /// Returns the number of ballots that the initial nodes have promised.
+    pub(super) fn ballots(&self) -> Result<f64, BoxError> {
+        self.cluster.nodes[..COUNT].iter().map(|node| probe::metric(node.http, "scatter_ballots_total")).sum()
+    }
+
+    /// Runs `work` while a client at each site sends one small write after another. Returns the writes by site.
+    pub(super) fn write_during(&self, work: impl FnOnce() -> Result<(), BoxError>) -> Result<Vec<Writes>, BoxError> {
+        let (gateways, is_done) = (Vec::from_iter(self.gateways.iter().map(|it| it.http)), AtomicBool::new(false));
+        let client = |gateway: SocketAddr| {
+            let (mut connection, mut writes) = (Connection::new(gateway), Writes::default());
+            let path = format!("/v1/kv/small/{}", gateway.ip());
+            while !is_done.load(Ordering::Relaxed) {
+                writes.send(&mut connection, Request::new("PUT", &path).with_body(&[0; VALUE_BYTES]));
+                interrupt::sleep(jitter())?;
+            }
+            Ok(writes)
+        };
+        std::thread::scope(|scope| {
+            let clients = scope.spawn(|| at_once(gateways, client).collect());
+            let worked = work();
+            is_done.store(true, Ordering::Relaxed);
+            worked.and(clients.join().map_err(|_| "a client panicked")?)
+        })
+    }
+}
+
+/// Creates the certificates and an auth file whose only user may do everything.
+fn setup(sites: &Sites, dir: &Path) -> Result<Setup, BoxError> {
+    let (files, (token, line)) = (Files::create(&dir.join("security"))?, token::generate(90));
+    let users = format!(
+        "role.all = {{ read = ['*'], write = ['*'], status = true, metrics = true, orders = ['*'] }}\n\
+         who.operator = {{ roles = ['all'], tokens = ['{line}'] }}\n"
+    );
+    std::fs::write(files.dir.join("auth.toml"), users)?;
+    Ok(Setup {
+        settings: vec![MAX_VALUE.to_owned()],
+        common_settings: files.settings(&["tls.peers=require", "tls.http=require", "auth.mode=on"]),
+        admin: true,
+        spare: 1,
+        sites: sites.all().to_vec(),
+        zones: sites.all().iter().map(|site| site.name.to_owned()).collect(),
+        operator: Credentials { tls: Some(files.tls), token: Some(token) },
+        ..Setup::default()
+    })
+}
+
+/// Sends a request once. Any status other than 2xx is an error.
+pub(super) fn call(connection: &mut Connection, request: Request<'_>) -> Result<Reply, BoxError> {
+    let Request { method, path, .. } = request;
+    match connection.call(Request { timeout: SOCKET_TIMEOUT, ..request }) {
+        Ok(reply) if (200..300).contains(&reply.status) => Ok(reply),
+        Ok(reply) => Err(format!("{method} {path}: {} {:.400}", reply.status, reply.text()).into()),
+        Err(error) => Err(format!("{method} {path}: {error:?}").into()),
+    }
+}
