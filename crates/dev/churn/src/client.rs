@@ -39,6 +39,8 @@ pub(crate) struct Shared {
     pub prefix: String,
     /// Timeout of all requests. If `None`, each client draws its own timeout.
     pub timeout: Option<Duration>,
+    /// The time that a write needs to cross the network.
+    pub travel_time: Duration,
     pub value_bytes: usize,
     pub pace: Duration,
     /// Descriptions of unexpected replies.
@@ -56,6 +58,7 @@ impl Shared {
             gateways,
             prefix: "churn".to_owned(),
             timeout: None,
+            travel_time: options.travel_time,
             value_bytes: options.value_bytes,
             pace: options.pace,
             unexpected: Mutex::default(),
@@ -89,7 +92,7 @@ impl<'a> Client<'a> {
     /// Creates a client for the main load.
     pub(crate) fn new(number: u32, shared: &'a Shared, mut random: Random) -> Self {
         let drawn = Duration::from_millis(random.spread(TIMEOUT_MS.0, TIMEOUT_MS.1));
-        let timeout = shared.timeout.unwrap_or(drawn);
+        let timeout = shared.timeout.unwrap_or(drawn + shared.travel_time);
         let connection = Connection::new(shared.gateways[number as usize % shared.gateways.len()]);
         Self { number, shared, connection, timeout, counts: true, random }
     }
@@ -97,7 +100,11 @@ impl<'a> Client<'a> {
     /// Creates the client that reads all keys after the load has stopped.
     pub(crate) fn last(shared: &'a Shared) -> Self {
         let random = Random::new(0);
-        Self { timeout: Duration::from_secs(1), counts: false, ..Self::new(u32::MAX, shared, random) }
+        Self {
+            timeout: Duration::from_secs(1) + shared.travel_time,
+            counts: false,
+            ..Self::new(u32::MAX, shared, random)
+        }
     }
 
     /// Sends requests until `Shared::stop` is set.

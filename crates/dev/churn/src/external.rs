@@ -29,6 +29,7 @@ pub(crate) fn run(options: &JudgeOptions) -> bool {
         gateways: options.gateways.clone(),
         prefix: prefix(),
         timeout: options.timeout,
+        travel_time: Duration::ZERO,
         value_bytes: VALUE_BYTES,
         pace: options.pace,
         unexpected: Mutex::default(),

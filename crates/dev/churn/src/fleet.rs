@@ -94,7 +94,7 @@ impl<'a> Fleet<'a> {
     pub(crate) fn start(options: &'a Options, events: &'a Events, random: Random) -> Self {
         let settings = settings(options);
         let settings: Vec<(&str, &str)> = settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        let mut cluster = Cluster::prepare(options.group_size, &settings);
+        let mut cluster = Cluster::prepare_at(&options.sites, options.group_size, &settings);
         // Keep data and logs until the run is known to have passed.
         cluster.keep_dir(true);
         for _ in options.group_size..options.nodes {
@@ -108,11 +108,11 @@ impl<'a> Fleet<'a> {
         if options.slow_disks {
             cluster.slow_disks();
         }
-        let gateway = cluster.prepare_gateway();
+        let gateway = cluster.prepare_gateway_at(options.sites.first());
         if options.member_reads {
             gateway.set("client.zone", &member_reads::zone(0));
         }
-        let admin = cluster.prepare_admin();
+        let admin = cluster.prepare_admin_at(options.sites.first());
         if options.is_deployed {
             // This restores the default, which the test cluster changes.
             admin.set("admin.keep_ms", "1000");
@@ -121,7 +121,8 @@ impl<'a> Fleet<'a> {
             admin.set("admin.order_ms", "10000");
             admin.set("admin.survey_ms", "1000");
         }
-        let security = options.is_deployed.then(|| Security::create(&cluster.dir().join(SECURITY_DIR)));
+        let security =
+            options.is_deployed.then(|| Security::create_at(&cluster.dir().join(SECURITY_DIR), &options.sites));
         cluster.members().for_each(|member| secure(member, security.as_ref()));
         cluster.start_nodes();
         cluster.wait_ready();

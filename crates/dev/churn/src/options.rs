@@ -4,6 +4,7 @@ use crate::lifetime::Lifetimes;
 use crate::paper::PaperOptions;
 use crate::soak::SoakOptions;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
+use scatter_testbed::sites::Site;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -162,6 +163,12 @@ pub(crate) struct Options {
     /// If set, watchers follow the first of this many segments instead of the whole ring.
     #[arg(skip)]
     pub watch_segments: Option<u32>,
+    /// The site of each zone. The gateway and the admin server run at the first. Without sites, all use loopback.
+    #[arg(skip)]
+    pub sites: Vec<Site>,
+    /// The time that a write needs to cross the network, which the clients add to their deadlines.
+    #[arg(skip)]
+    pub travel_time: Duration,
 }
 
 /// The mechanism that replaces dead members.

@@ -1,7 +1,7 @@
 //! `scatter-churn soak`: runs all workloads and faults on a constant amount of data, and checks that the resources of
 //! the *survivors* level off. The survivors are the first node, the gateway, the admin server and the backup follower.
 //!
-//! With `--life-cycle`, a large cluster with TLS and tokens changes its size instead.
+//! With `--life-cycle`, a large cluster with TLS and tokens changes its size instead, optionally across distant sites.
 
 mod abandoned;
 mod backups;
@@ -27,6 +27,7 @@ use follower::Follower;
 use life_cycle::LifeCycle;
 use samples::Samples;
 use scatter_sim::random::Random;
+use scatter_testbed::sites::{Link, Site, Sites};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -72,6 +73,9 @@ const LIFE_CYCLE_PATIENCE: Duration = Duration::from_secs(1200);
 /// The number of groups that a watcher spans in the life cycle. The whole ring would exceed the limit of a watch.
 const WATCHED_GROUPS: u16 = 8;
 
+/// The number of single-key clients across sites, where each request takes longer.
+const DISTANT_CLIENTS: u32 = 32;
+
 /// The options of `soak`.
 #[derive(Debug, Args)]
 #[command(args_override_self = true)]
@@ -103,6 +107,15 @@ pub(crate) struct SoakOptions {
     /// Number of groups in the life cycle.
     #[arg(long, default_value_t = 512, requires = "life_cycle", value_parser = value_parser!(u16).range(1..=4096))]
     groups: u16,
+    /// Run each zone of the life cycle at a site of its own, with this round trip between the sites. Needs root.
+    #[arg(long, requires = "life_cycle", value_parser = parse_duration)]
+    round_trip: Option<Duration>,
+    /// Rate of each link between two sites in Mbit/s, in each direction [default: no limit].
+    #[arg(long, requires = "round_trip", value_parser = value_parser!(u32).range(1..))]
+    mbit: Option<u32>,
+    /// Percentage of packets that the links between the sites lose.
+    #[arg(long, default_value_t = 0.0, requires = "round_trip")]
+    loss_percent: f64,
     /// An additional node setting, as `key=value`; may be repeated.
     #[arg(long, value_parser = parse_setting)]
     node_set: Vec<(String, String)>,
@@ -115,7 +128,7 @@ pub(crate) struct SoakOptions {
 }
 
 impl SoakOptions {
-    fn churn_options(&self) -> Options {
+    fn churn_options(&self, sites: &[Site]) -> Options {
         let settings = if self.life_cycle { &LIFE_CYCLE_SETTINGS[..] } else { &NODE_SETTINGS };
         let settings = Vec::from_iter(settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
         let options = Options {
@@ -155,6 +168,10 @@ impl SoakOptions {
             pin_first_node: false,
             is_deployed: true,
             watch_segments: Some(u32::from(self.groups / WATCHED_GROUPS).max(2)),
+            sites: sites.to_vec(),
+            // A write travels from the gateway to the leader, and from there to a follower.
+            travel_time: self.round_trip.unwrap_or_default() * 2,
+            clients: if sites.is_empty() { options.clients } else { DISTANT_CLIENTS },
             ..options
         }
     }
@@ -171,7 +188,13 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
     if soak.life_cycle && soak.groups < u16::from(soak.nodes) {
         return Err(Error::Options("--groups must be at least --nodes, so that every node can get replicas"));
     }
-    let options = soak.churn_options();
+    let Some(round_trip) = soak.round_trip else { return run_at(soak, &[]) };
+    let link = Link { mbit: soak.mbit, loss_percent: soak.loss_percent, ..Link::new(round_trip) };
+    Sites::with_links([link; 3], |sites| run_at(soak, sites.all())).map_err(|error| Error::Setup(error.to_string()))?
+}
+
+fn run_at(soak: &SoakOptions, sites: &[Site]) -> Result<bool, Error> {
+    let options = soak.churn_options(sites);
     let events = crate::prepare(&options)?;
     scatter_testbed::run(Command::new("zstd").arg("--version")).map_err(at(Path::new("zstd")))?;
     enable_loopback().map_err(at(Path::new("lo")))?;

@@ -61,7 +61,8 @@ impl<'a> Transactions<'a> {
         let pace_us = u64::try_from(self.options.pace.as_micros()).expect("--pace is at most a second");
         let mut gateway = Gateway::connect(self.address, TIMEOUT, self.options.plant);
         while !stop.load(Ordering::Relaxed) {
-            gateway.timeout = Duration::from_millis(random.spread(TIMEOUT_MS.0, TIMEOUT_MS.1));
+            gateway.timeout =
+                Duration::from_millis(random.spread(TIMEOUT_MS.0, TIMEOUT_MS.1)) + self.options.travel_time;
             self.bank.step(&mut gateway, &mut random);
             if let Some(snapshot) = self.lists.read(&mut gateway, &mut random) {
                 self.lists.append(&mut gateway, &mut random, snapshot);

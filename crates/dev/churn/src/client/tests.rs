@@ -141,6 +141,7 @@ fn run_against(fault: Fault) -> crate::histories::CheckResults {
         gateways: vec![Store::serve(fault)],
         prefix: "churn".to_owned(),
         timeout: None,
+        travel_time: Duration::ZERO,
         value_bytes: 20,
         pace: Duration::from_micros(1),
         unexpected: Mutex::default(),
