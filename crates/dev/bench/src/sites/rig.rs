@@ -121,7 +121,7 @@ impl Rig<'_> {
 fn setup(sites: &Sites, dir: &Path) -> Result<Setup, BoxError> {
     let (files, (token, line)) = (Files::create(&dir.join("security"))?, token::generate(90));
     let users = format!(
-        "role.all = {{ read = ['*'], write = ['*'], status = true, metrics = true, orders = ['*'] }}\n\
+        "role.all = {{ read = ['*'], write = ['*'], status = true, metrics = true, backup = true, orders = ['*'] }}\n\
          who.operator = {{ roles = ['all'], tokens = ['{line}'] }}\n"
     );
     std::fs::write(files.dir.join("auth.toml"), users)?;
