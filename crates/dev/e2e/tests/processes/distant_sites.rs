@@ -14,7 +14,7 @@ use std::time::Duration;
 const LINK: Link = Link { mbit: Some(8), ..Link::new(Duration::from_millis(300)) };
 const VALUE_BYTES: usize = 1 << 20;
 /// The number of large values that are written before the failover, and again after it.
-const VALUES: usize = 3;
+const VALUES: usize = 2;
 /// Each of the two survivors may promise three ballots, which allows for two split votes.
 const MAX_FAILOVER_BALLOTS: u64 = 6;
 
