@@ -26,7 +26,7 @@ const MAX_ROUND_TRIP: Duration = Duration::from_secs(1);
 
 /// The longest time for which a transfer postpones a timeout. The bytes may belong to other groups, so they do not
 /// prove that the awaited message was sent. A link of 10 Mbit/s carries two of the largest frames in this time.
-const MAX_TRANSFER_TIME: Duration = Duration::from_secs(60);
+pub(crate) const MAX_TRANSFER_TIME: Duration = Duration::from_secs(60);
 
 /// The connection on which a message travels. Messages on different connections may overtake each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

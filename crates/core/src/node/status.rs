@@ -129,15 +129,20 @@ impl Node {
         found.unwrap_or_default()
     }
 
-    /// Returns the followers of a group that this node leads that are silent, are being rebuilt, or have not been sent
-    /// all decided entries. A leadership transfer to one of them would block writes until it has caught up.
+    /// Returns the followers of a group that this node leads that are silent, are being rebuilt, have not been sent
+    /// all decided entries, or do not apply them. A leadership transfer to one of them would block writes.
     #[must_use]
     pub fn lagging(&self, group: GroupId) -> Vec<NodeId> {
         let (Some(replica), now) = (self.replicas.get(&group), self.now.instant) else { return Vec::new() };
         let peers = replica.as_leader().into_iter().flat_map(|leader| leader.peers.values());
         let lagging = peers.filter(|peer| {
             let is_silent = self.network.is_silent(peer.name.node, peer.replied_at, self.config.election_max * 2, now);
-            is_silent || now < peer.rebuilds_until || peer.next <= replica.state.decided
+            let timeout = self.network.round_trips.timeout(peer.name.node, self.config.election_max) * 2;
+            let is_old = |at: Instant| now.since(at) > timeout;
+            // The newest entries are applied with a delay, even by a healthy follower.
+            let allowance = if is_old(replica.state.last_entry_at) { 0 } else { self.config.pipeline_entries * 4 };
+            let is_stuck = peer.applied.0 + allowance < replica.state.decided.0 && peer.applied_at.is_none_or(is_old);
+            is_silent || is_stuck || now < peer.rebuilds_until || peer.next <= replica.state.decided
         });
         lagging.map(|peer| peer.name.node).collect()
     }

@@ -20,6 +20,7 @@ mod prepare;
 
 use crate::group::Configuration;
 use crate::message::{Message, Refusal, Ticket};
+use crate::network::MAX_TRANSFER_TIME;
 use crate::paxos::leader::{Leading, StepDown};
 use crate::paxos::quorum::Quorum;
 use crate::planted::{Bug, OrBug};
@@ -310,7 +311,8 @@ impl Replica {
             let mut follower = Follower::waiting(cx);
             if cx.now.instant < self.state.grant.until {
                 // The leader may have measured a longer round trip, so its lease can outlast the election timeout.
-                follower.election_at = follower.election_at.min(self.state.grant.until.after(cx.config.heartbeat));
+                let jitter = cx.rng.duration_between(cx.config.heartbeat / 2, cx.config.heartbeat * 2);
+                follower.election_at = follower.election_at.min(self.state.grant.until.after(jitter));
             }
             follower.election_at = follower.election_at.max(self.state.no_promise_before);
             self.step_down(None, cx);
@@ -352,9 +354,12 @@ impl Replica {
         if !self.may_elect(from, configuration, cx) {
             return;
         }
-        if ballot == self.state.promised && ballot.node == from.node && self.followed_leader().is_none() {
+        if let Role::Follower(follower @ Follower { leader: None, .. }) = &mut self.role
+            && (ballot, ballot.node) == (self.state.promised, from.node)
+            && cx.now.instant.since(follower.last_contact) < MAX_TRANSFER_TIME
+        {
             // The candidate still collects promises; see `await_arriving_promises`.
-            self.postpone_election(cx);
+            follower.election_at = follower.election_at.max(Follower::waiting_for(from.node, cx).election_at);
         }
         // Do not reject a candidate with a newer configuration just because a leader is active. That leader's quorum
         // may depend on former members.

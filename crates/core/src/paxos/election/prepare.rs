@@ -111,8 +111,8 @@ impl Replica {
         self.consider_promises(cx);
     }
 
-    /// Extends a campaign that has timed out, and returns true, while a voter's promise or the missing entries may
-    /// still be arriving. A new ballot would only make the voters send the same bytes again.
+    /// Extends a campaign that has timed out, and returns true, while a voter's promise may still be arriving. A new
+    /// ballot would only make the voters send the same bytes again.
     pub(super) fn await_arriving_promises(&mut self, cx: &mut Context<'_>) -> bool {
         let (Role::Candidate(candidate), Some(known)) = (&mut self.role, &self.state.configuration) else {
             return false;
@@ -120,15 +120,14 @@ impl Replica {
         let CampaignStage::Preparing(promises) = &candidate.stage else { return false };
         let (decided, asked_at) = (self.state.decided, promises.asked_at);
         let is_arriving = |voter: &ReplicaName| {
-            let alive_at = match promises.from.get(&voter.node) {
-                None => cx.network.alive_at(voter.node, asked_at),
-                Some(theirs) if *theirs > decided => cx.network.bulk_until(voter.node, asked_at),
-                Some(_) => asked_at,
-            };
-            alive_at > asked_at && cx.now.instant.since(alive_at) < cx.timeout(voter.node, cx.config.election_min)
+            let alive_at = cx.network.alive_at(voter.node, asked_at);
+            let is_recent = cx.now.instant.since(alive_at) < cx.timeout(voter.node, cx.config.election_min);
+            !promises.from.contains_key(&voter.node) && alive_at > asked_at && is_recent
         };
+        // A voter that is ahead would lead sooner, so it is not kept from campaigning.
+        let is_ahead = |node| promises.from.get(&node).is_some_and(|theirs| *theirs > decided);
         let mut voters = self.state.others();
-        voters.retain(|other| self.state.is_in_quorum(other.node));
+        voters.retain(|other| self.state.is_in_quorum(other.node) && !is_ahead(other.node));
         if !voters.iter().any(is_arriving).or_bug(Bug::ArrivingPromiseAbandoned, || false) {
             return false;
         }
