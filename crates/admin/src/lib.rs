@@ -64,7 +64,7 @@ pub async fn run(
             return Err(conflict);
         }
         let known = !client.ring().routes().is_empty();
-        if known { Ok(()) } else { Err(unknown.clone()) }
+        if known { Ok(()) } else { Err(client.with_connect_failures(&unknown)) }
     });
     let site =
         CommonHandler::new(&process.program, registry, guard.readiness(readiness), openapi, process.shutdown.clone())

@@ -173,7 +173,7 @@ impl Admin {
             return poll.clone();
         }
         let began = Instant::now();
-        let mut survey = self.survey(self.poll_timeout).await;
+        let mut survey = self.survey(self.client.timeout_for_all_nodes(self.poll_timeout)).await;
         let foreign = self.client.foreign_seeds();
         survey.silent_seeds.retain(|seed, _| !foreign.contains_key(seed));
         let view = ClusterView::new(&self.cluster, survey).with_foreign_seeds(&foreign, self.client.cluster_id());

@@ -307,6 +307,8 @@ pub struct CutRequest {
     pub kind: CutKind,
     /// The limit for the pause of writes.
     pub hold: Duration,
+    /// True if the caller has not chosen `hold`, so that distant nodes may lengthen it.
+    pub is_default_hold: bool,
     /// How long the nodes keep the cut.
     pub ttl: Duration,
     /// The deadline for the reply.

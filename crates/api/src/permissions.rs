@@ -88,7 +88,7 @@ impl RequiresPermissions for SessionRequest {
 
 impl RequiresPermissions for CutRequest {
     fn check_permissions<E>(&self, check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { kind: _, hold: _, ttl: _, deadline: _ } = self;
+        let Self { kind: _, hold: _, is_default_hold: _, ttl: _, deadline: _ } = self;
         check_cut_permissions(check)
     }
 }

@@ -203,7 +203,7 @@ impl Client {
         let reply = if is_large && options.consistency == Consistency::Linearizable {
             Box::pin(self.get_shared(key, deadline)).await?
         } else {
-            self.get_unshared(key, options.consistency, deadline).await?
+            self.get_unshared(key, options.consistency, is_large, deadline).await?
         };
         self.shared.shared_reads.note_size(key, is_large, &reply.0);
         Ok(reply)
@@ -214,7 +214,8 @@ impl Client {
         // Wait for the shared request for at most half of the remaining time, so that this read still has time to send
         // a request of its own. If that request fails too, the read can report its specific error.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
-        let request = async { Box::pin(self.get_unshared(key, Consistency::Linearizable, deadline)).await };
+        let is_large = self.shared.shared_reads.is_large(key);
+        let request = async { Box::pin(self.get_unshared(key, Consistency::Linearizable, is_large, deadline)).await };
         if max_wait < MIN_SHARED_WAIT {
             return request.await;
         }
@@ -225,9 +226,10 @@ impl Client {
         &self,
         key: &Key,
         consistency: Consistency,
+        is_large: bool,
         deadline: Instant,
     ) -> Result<(ReadReply, Attributes), ReadError> {
-        let work = ReadWork { key: key.clone(), consistency };
+        let work = ReadWork { key: key.clone(), consistency, is_large };
         let reply = RetryLoop::new(&self.shared, RoutingKey::Key(key), ReplicaChoice::of(consistency), deadline, work)
             .or_member(self.member_reads)
             .sent_by(self)
@@ -335,8 +337,8 @@ impl Client {
         self.survey_waiting(limit, Duration::ZERO).await
     }
 
-    /// Like [`Self::survey`], which gives a connected node 500 ms to reply, but gives up on none during the first
-    /// `wait` of the poll.
+    /// Like [`Self::survey`], which gives a near, connected node 500 ms to reply, but gives up on none during the
+    /// first `wait` of the poll.
     pub async fn survey_waiting(&self, limit: Duration, wait: Duration) -> crate::survey::Survey {
         crate::survey::survey(&self.shared, limit, wait).await
     }
@@ -347,6 +349,14 @@ impl Client {
     pub fn lost_seeds(&self) -> &[String] {
         let (nodes, seeds) = (&self.shared.nodes, &self.shared.config.seeds);
         if nodes.has_contact() && !seeds.iter().any(|seed| nodes.is_connected_at(seed)) { seeds } else { &[] }
+    }
+
+    /// Returns `configured`, or the timeout for one exchange with the farthest connected node if that is longer. This
+    /// method is not part of the stable interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timeout_for_all_nodes(&self, configured: Duration) -> Duration {
+        self.shared.nodes.timeout(self.shared.nodes.known(), configured)
     }
 
     /// Returns a snapshot of the routing cache.

@@ -6,20 +6,22 @@
 //! 1. The ID to which the caller pinned the client.
 //! 2. The ID of the node that embeds the client.
 //! 3. The ID of a strict majority of the seeds that report one. The client waits for the remaining seeds only while
-//!    they could change the result, and for at most [`MAX_SEED_WAIT`]. Without a majority, it uses no cluster.
+//!    they could change the result, and for at most [`MAX_SEED_WAIT`] if they are near. Without a majority, it uses no
+//!    cluster.
 
 use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use scatter_protocol::types::{ClusterId, NodeId};
+use scatter_wire::dial::timeout::within;
 use scatter_wire::{ClientBody, Pool, ReplyBody};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// The time after which a poll counts a seed as down, unless its connection attempt has failed earlier.
+/// The time after which a poll counts a near seed as down, unless its connection attempt has failed earlier.
 const MAX_SEED_WAIT: Duration = Duration::from_secs(1);
 
 /// A node and its cluster.
@@ -141,7 +143,9 @@ impl ClusterChoice {
 
     async fn poll(self: Arc<Self>, guard: OwnedMutexGuard<()>) {
         let mut guard = Some(guard);
-        let ask = async |seed: String| (tokio::time::timeout(MAX_SEED_WAIT, self.ask(&seed)).await, seed);
+        let ask = async |seed: String| {
+            (within(|| self.pool.total_timeout(&seed, MAX_SEED_WAIT), self.ask(&seed)).await, seed)
+        };
         let mut asks: FuturesUnordered<_> = self.seeds.iter().cloned().map(ask).collect();
         while let Some((report, seed)) = asks.next().await {
             self.record(&seed, report.ok().flatten());

@@ -17,11 +17,13 @@ pub struct ClientConfig {
     /// The maximum number of reads and writes in flight, including writes that are waiting for a lane (a deduplication
     /// slot). Further requests are rejected.
     pub max_in_flight: usize,
-    /// How long to wait for a reply before asking the group's other members for the current leader.
+    /// How long to wait for a reply before asking the group's other members for the current leader. The client
+    /// waits longer for a distant node, and while a transfer makes progress.
     pub patience: Duration,
     /// The default timeout of a request, including retries.
     pub timeout: Duration,
-    /// The timeout for connecting to one address of a node, excluding the DNS lookup.
+    /// The minimum timeout for each step of connecting to one address of a node: TCP, TLS and the handshake. It grows
+    /// with the round trip, and excludes the DNS lookup.
     pub connect_timeout: Duration,
     /// The interval between background refreshes of the routing cache. The client lengthens the interval if the ring
     /// has hundreds of groups.

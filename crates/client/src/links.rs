@@ -9,6 +9,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom as _;
 use scatter_protocol::types::NodeId;
+use scatter_wire::dial::timeout::within;
 use scatter_wire::path::{self, PathError};
 use scatter_wire::{Connection, ConnectionOptions, Description, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,15 @@ const LOGGED_FAILED_CHECKS: u32 = 5;
 
 /// A link without a connection is forgotten if no node has called its node alive for this long.
 const EXPIRY: Duration = Duration::from_secs(30);
+
+/// Failed connection attempts are logged once they have lasted this long. A restart of a node is often shorter.
+const LOGGED_OUTAGE: Duration = Duration::from_secs(3);
+
+/// The minimum interval between two warnings about failed connection attempts.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The maximum number of errors in one text about failed connection attempts.
+const MAX_LISTED_FAILURES: usize = 3;
 
 /// The links that await a check or have failed it.
 #[derive(Debug)]
@@ -99,6 +109,16 @@ fn is_broken(error: &PathError, connection: Option<&Connection>) -> bool {
 }
 
 impl Nodes {
+    /// Describes the addresses whose connection attempts have been failing for at least `minimum`, if there are any.
+    fn connect_failures(&self, minimum: Duration) -> Option<String> {
+        let mut errors = Vec::from_iter(self.pool.failures(minimum).into_values());
+        if let more @ 1.. = errors.len().saturating_sub(MAX_LISTED_FAILURES) {
+            errors.truncate(MAX_LISTED_FAILURES);
+            errors.push(format!("and {more} more"));
+        }
+        (!errors.is_empty()).then(|| errors.join("; "))
+    }
+
     /// Returns the links to check now, with their witnesses. Dead nodes have none, and so cause no traffic.
     fn take_due_links(&self) -> Vec<(NodeId, BTreeSet<NodeId>)> {
         let mut links = self.links.links.lock();
@@ -189,15 +209,23 @@ impl Nodes {
     }
 }
 
-/// Checks and repairs links until the client is dropped.
+/// Checks and repairs links, and logs failed connection attempts, until the client is dropped.
 pub(crate) async fn repair_periodically(client: Weak<Shared>) {
+    let mut warn_at = Instant::now();
     loop {
         tokio::time::sleep(ROUND_INTERVAL).await;
         let Some(shared) = client.upgrade() else { return };
         let (nodes, mut repairs) = (&shared.nodes, Vec::new());
+        if Instant::now() >= warn_at
+            && let Some(errors) = nodes.connect_failures(LOGGED_OUTAGE)
+        {
+            tracing::warn!(errors, "some nodes are unreachable");
+            warn_at = Instant::now() + WARNING_INTERVAL;
+        }
         for (node, witnesses) in nodes.take_due_links() {
             // A slow DNS lookup must not delay the next round for the other links.
-            repairs.push(tokio::time::timeout(nodes.links.timeout().saturating_mul(3), nodes.repair(node, witnesses)));
+            let limit = move || nodes.connect_timeout(node, nodes.links.timeout()).saturating_mul(3);
+            repairs.push(within(limit, nodes.repair(node, witnesses)));
         }
         futures::future::join_all(repairs).await;
     }
@@ -227,6 +255,15 @@ impl Client {
         for node in nodes.known().into_iter().filter(|node| nodes.open(*node).is_some()) {
             nodes.links.schedule(node);
         }
+    }
+
+    /// Appends the errors of the current failures to connect to `reason`, which says why a program is not ready. This
+    /// method is not part of the stable interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_connect_failures(&self, reason: &str) -> String {
+        let errors = self.shared.nodes.connect_failures(Duration::ZERO);
+        errors.map_or_else(|| reason.to_owned(), |errors| format!("{reason}; {errors}"))
     }
 
     /// Returns the live nodes that this client cannot reach directly, or only with small packets.

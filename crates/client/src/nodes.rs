@@ -11,6 +11,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use scatter_protocol::types::{ClusterId, NodeId};
+use scatter_wire::dial::timeout::scaled;
 use scatter_wire::{Connection, ConnectionOptions, Pool};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -32,10 +33,15 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// How long an address is skipped after it reached the wrong node.
 const WRONG_ADDRESS_EXPIRY: Duration = Duration::from_secs(5);
 
+/// From this size on, a request or reply for a distant node uses a second connection. It takes 50 ms at 10 Mbit/s.
+pub(crate) const BULK_BYTES: usize = 64 << 10;
+
 /// The address book and the connections of a client.
 #[derive(Debug)]
 pub(crate) struct Nodes {
-    pool: Pool,
+    pub(crate) pool: Pool,
+    /// The connections for large transfers, behind which small requests would wait too long.
+    bulk: Pool,
     pub(crate) choice: Arc<ClusterChoice>,
     pub(crate) links: Links,
     book: Mutex<AddressBook>,
@@ -73,15 +79,54 @@ pub(crate) enum NodeError {
 
 impl Nodes {
     pub(crate) fn new(options: ConnectionOptions, seeds: &[String], pin: Option<ClusterId>) -> Self {
-        let (links, pool) = (Links::new(options.clone()), Pool::new(options));
+        let (links, pool, bulk) = (Links::new(options.clone()), Pool::new(options.clone()), Pool::new(options));
         let choice = Arc::new(ClusterChoice::new(pool.clone(), seeds, pin));
-        Self { pool, choice, links, book: Mutex::default(), connections: ArcSwap::default() }
+        Self { pool, bulk, choice, links, book: Mutex::default(), connections: ArcSwap::default() }
     }
 
     /// Returns the cached connection to a node without waiting. The connection may have closed, in which case calls on
     /// it fail.
     pub(crate) fn existing(&self, node: NodeId) -> Option<Connection> {
         self.connections.load().get(&node).cloned()
+    }
+
+    /// Like [`Self::existing`], but returns the connection for large transfers.
+    pub(crate) fn existing_bulk(&self, node: NodeId) -> Option<Connection> {
+        let main = self.existing(node)?;
+        let Some(address) = self.bulk_address(&main) else { return Some(main) };
+        self.bulk.existing(&address).filter(|bulk| is_same_process(bulk, &main))
+    }
+
+    /// Like [`Self::connect`], but returns the connection for large transfers. The node's main connection serves as
+    /// that if the node is near or relayed, or if it accepts no second one.
+    pub(crate) async fn connect_bulk(&self, node: NodeId) -> Result<Connection, NodeError> {
+        let main = self.connect(node).await?;
+        let Some(address) = self.bulk_address(&main) else { return Ok(main) };
+        match self.bulk.connection(&address).await {
+            Ok(bulk) if is_same_process(&bulk, &main) => return Ok(bulk),
+            Ok(_) => self.bulk.forget(&address),
+            Err(error) => tracing::debug!(%node, %error, "cannot open a connection for large transfers"),
+        }
+        Ok(main)
+    }
+
+    fn bulk_address(&self, main: &Connection) -> Option<Arc<str>> {
+        if !main.is_distant() || main.relay().is_some() {
+            return None;
+        }
+        self.addresses(main.identity().node).into_iter().find(|address| self.pool.existing(address).is_some())
+    }
+
+    /// Returns the timeout for one exchange with the farthest of `nodes` that is connected.
+    pub(crate) fn timeout(&self, nodes: impl IntoIterator<Item = NodeId>, configured: Duration) -> Duration {
+        let distant = nodes.into_iter().filter_map(|node| self.existing(node)).filter(Connection::is_distant);
+        scaled(configured, distant.map(|connection| connection.round_trip()).max().unwrap_or_default())
+    }
+
+    /// Returns how long to wait for [`Self::connect`]. The result grows once an attempt has shown the node's distance.
+    pub(crate) fn connect_timeout(&self, node: NodeId, configured: Duration) -> Duration {
+        let timeouts = self.addresses(node).into_iter().map(|address| self.pool.total_timeout(&address, configured));
+        timeouts.max().unwrap_or(configured)
     }
 
     /// Returns the connection to a node if it is open.
@@ -212,6 +257,7 @@ impl Nodes {
             // An open connection belongs to another node, which has taken over the address.
             if self.pool.existing(&address).is_none() {
                 self.pool.forget(&address);
+                self.bulk.forget(&address);
             }
         }
     }
@@ -236,6 +282,7 @@ impl Nodes {
             }
         }
         self.pool.release_closed();
+        self.bulk.release_closed();
     }
 
     /// Removes the connection to `node` if it has closed.
@@ -305,6 +352,11 @@ impl Nodes {
     pub(crate) fn prefer(&self, connection: &Connection) {
         self.connections.rcu(|connections| with_connection(connections, connection));
     }
+}
+
+fn is_same_process(one: &Connection, other: &Connection) -> bool {
+    let [one, other] = [one, other].map(Connection::identity);
+    (one.node, one.nonce) == (other.node, other.nonce)
 }
 
 fn with_connection(

@@ -10,8 +10,8 @@
 //!        └─ deadline ──► fail as "not applied" or "unknown" (`Work::give_up`)
 //! ```
 //!
-//! The hedge delay is [`crate::ClientConfig::patience`]. The delay is extended while the node replies to other
-//! requests, because such a node is busy rather than stopped.
+//! The hedge delay is [`crate::ClientConfig::patience`], or longer for a distant node. The delay is extended while a
+//! slow transfer makes progress, and while the node replies to other requests, because such a node has not stopped.
 //!
 //! [`target`] chooses the node for each attempt, and [`reply`] handles the results. The first attempt of a linearizable
 //! read may go to a follower ([`member`]).
@@ -96,6 +96,8 @@ struct Target {
 struct OpenCall {
     call: Call,
     target: Target,
+    /// The time from which the node may reply: the attempt's start, or the end of its long poll.
+    due: Instant,
 }
 
 /// The attempts of a request that are waiting for a reply. Most requests have only one, which is stored inline.
@@ -125,6 +127,8 @@ pub(crate) struct RetryLoop<'a, W> {
     may_use_member: bool,
     /// The follower that received the first attempt, until the read falls back to the leader.
     member: Option<Target>,
+    /// How long that follower, if it is alive, may take to ask its leader.
+    member_timeout: Duration,
     /// A guard that counts this read as in flight at the voter that the read router chose.
     open_read: Option<OpenRead<'a>>,
     begun: Instant,
@@ -171,6 +175,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             choice,
             may_use_member: false,
             member: None,
+            member_timeout: Duration::ZERO,
             open_read: None,
             begun: Instant::now(),
             deadline,
@@ -294,7 +299,14 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             self.back_off(self.shared.config.patience);
             return;
         }
-        match self.shared.nodes.existing(target.node) {
+        self.send_to(target);
+    }
+
+    fn send_to(&mut self, target: Target) {
+        let nodes = &self.shared.nodes;
+        let existing =
+            if self.work.is_large() { nodes.existing_bulk(target.node) } else { nodes.existing(target.node) };
+        match existing {
             Some(connection) => self.call(&connection, target),
             None => self.connect(target),
         }
@@ -302,8 +314,14 @@ impl<'a, W: Work> RetryLoop<'a, W> {
 
     fn connect(&mut self, target: Target) {
         self.watch_routes();
-        let shared = Arc::clone(self.shared);
-        let connect = async move { shared.nodes.connect(target.node).await };
+        let (shared, is_large) = (Arc::clone(self.shared), self.work.is_large());
+        let connect = async move {
+            if is_large {
+                shared.nodes.connect_bulk(target.node).await
+            } else {
+                shared.nodes.connect(target.node).await
+            }
+        };
         self.connecting = Some((target, Box::pin(connect)));
         let (now, patience) = (Instant::now(), self.shared.config.patience);
         // A follower read with a short timeout must leave time to fall back to the leader.
@@ -358,11 +376,11 @@ impl<'a, W: Work> RetryLoop<'a, W> {
                 self.extensions = 0;
                 self.work.sent();
                 self.work.on_sent_over(connection);
-                self.open.push(OpenCall { call, target });
+                let long_poll_duration = self.work.long_poll_duration();
+                self.open.push(OpenCall { call, target, due: now + long_poll_duration });
                 // If no reply arrives by `hedge_at`, the request searches for the current leader. Cap the hedge delay
                 // at half of the remaining time, so that a request with a short timeout can still use the search
                 // result.
-                let long_poll_duration = self.work.long_poll_duration();
                 self.hedge_at = Some(now + long_poll_duration + self.shared.config.patience.min(left / 2));
                 if !long_poll_duration.is_zero() {
                     self.watch_routes();
@@ -434,10 +452,14 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             self.send();
         }
         if self.hedge_at.is_some_and(|moment| moment <= now) {
-            self.hedge_at = Some(now + self.shared.config.patience);
-            if self.extend_hedge_delay(now) {
-                // The node is busy but alive, so keep waiting for its reply. Also watch the routing cache, and send a
+            let expected_at = self.reply_expected_at(now);
+            self.hedge_at = Some(expected_at.unwrap_or(now + self.shared.config.patience));
+            if expected_at.is_some() || self.extend_hedge_delay(now) {
+                // The node is distant or busy, so keep waiting for its reply. Also watch the routing cache, and send a
                 // second attempt if the cache names a new leader.
+                if self.member.is_some() && expected_at.is_none() {
+                    self.hedge_at = self.hedge_at.max(Some(self.begun + self.member_timeout));
+                }
                 self.watch_routes();
                 if self.choice == ReplicaChoice::Leader {
                     self.on_route_changed();
@@ -454,6 +476,16 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             }
         }
         NextStep::Retry
+    }
+
+    /// Returns when to look again, if the network explains why the latest attempt has no reply yet.
+    fn reply_expected_at(&self, now: Instant) -> Option<Instant> {
+        let (patience, open) = (self.shared.config.patience, self.open.iter().max_by_key(|open| open.due)?);
+        if open.call.is_in_transfer(open.due) {
+            return Some(now + patience);
+        }
+        let half = self.deadline.saturating_duration_since(open.due) / 2;
+        Some(open.due + open.call.timeout(patience).min(half)).filter(|at| *at > now)
     }
 
     /// Decides whether to keep waiting for a reply instead of searching for another leader. Returns true if exactly one

@@ -18,14 +18,15 @@ use crate::watch::{Hub, MAX_POLLS};
 use crate::write_windows::WriteWindows;
 use scatter_protocol::group::Descriptor;
 use scatter_protocol::types::{ClientId, ClusterId, NodeId};
+use scatter_wire::dial::timeout::within;
 use scatter_wire::{
-    Boundary, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Refusal, ReplicaRole,
-    ReplyBody,
+    Boundary, CallError, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Refusal,
+    ReplicaRole, ReplyBody,
 };
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The timeout for a describe or locate request, and the minimum timeout for connecting before such a request.
+/// The minimum timeout for a describe or locate request, and for connecting before such a request.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The value of the `hops` field for a request that belongs to no user's flow.
@@ -133,20 +134,33 @@ impl Shared {
         }
     }
 
-    /// Returns how long a query waits for a connection. A DNS lookup that takes longer keeps running, so that the next
-    /// query can use its result.
+    /// Returns how long a query waits for a connection to a near node. An attempt that takes longer keeps running, so
+    /// that the next query can use its result.
     fn connect_timeout(&self) -> Duration {
         DESCRIBE_TIMEOUT.max(self.config.connect_timeout)
     }
 
     /// Connects to a node for a query.
     pub(crate) async fn connect_node(&self, node: NodeId) -> Result<Connection, NodeError> {
-        within(self.connect_timeout(), self.nodes.connect(node)).await
+        let limit = || self.nodes.connect_timeout(node, self.connect_timeout());
+        within(limit, self.nodes.connect(node)).await.unwrap_or_else(|limit| {
+            Err(self.not_connected(&self.nodes.address(node).unwrap_or_else(|| format!("node {node}").into()), limit))
+        })
     }
 
     /// Connects to a seed address for a query.
     pub(crate) async fn connect_address(&self, address: &str) -> Result<Connection, NodeError> {
-        within(self.connect_timeout(), self.nodes.connect_to(address)).await
+        let limit = || self.nodes.pool.total_timeout(address, self.connect_timeout());
+        within(limit, self.nodes.connect_to(address))
+            .await
+            .unwrap_or_else(|limit| Err(self.not_connected(address, limit)))
+    }
+
+    /// Explains why `address` is not connected after `limit`. The error of an earlier attempt is more exact.
+    fn not_connected(&self, address: &str, limit: Duration) -> NodeError {
+        let earlier = self.nodes.pool.failures(Duration::ZERO).remove(address);
+        let timed_out = || format!("cannot connect to {address}: timed out after {} ms", limit.as_millis());
+        NodeError::Failed(earlier.unwrap_or_else(timed_out))
     }
 
     /// Fetches and caches a node's description.
@@ -172,36 +186,49 @@ impl Shared {
             return Ok(Vec::new());
         }
         connection.report_revisions(&self.lanes.stamp);
-        let ask = async {
-            let budget_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-            let body = ClientBody::Locate { position: position.clone() };
-            let reply = connection.request(body, budget_ms, NO_FORWARDING).await;
-            match reply.map_err(|error| NodeError::Failed(error.to_string()))? {
-                ReplyBody::Located { descriptors } | ReplyBody::Refused { descriptors, .. } => Ok(descriptors),
-                ReplyBody::Value { .. }
-                | ReplyBody::Outcome { .. }
-                | ReplyBody::Administered { .. }
-                | ReplyBody::Timed { .. }
-                | ReplyBody::Page { .. }
-                | ReplyBody::Woken { .. }
-                | ReplyBody::Left
-                | ReplyBody::Txn { .. }
-                | ReplyBody::Cut { .. }
-                | ReplyBody::NoView { .. }
-                | ReplyBody::Watched { .. }
-                | ReplyBody::WatchHistory { .. }
-                | ReplyBody::Sessions { .. }
-                | ReplyBody::SessionsFound { .. }
-                | ReplyBody::SessionChecked { .. }
-                | ReplyBody::Description { .. } => {
-                    Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
-                }
+        let body = ClientBody::Locate { position: position.clone() };
+        let descriptors = match self.query(&connection, body, timeout).await? {
+            ReplyBody::Located { descriptors } | ReplyBody::Refused { descriptors, .. } => descriptors,
+            ReplyBody::Value { .. }
+            | ReplyBody::Outcome { .. }
+            | ReplyBody::Administered { .. }
+            | ReplyBody::Timed { .. }
+            | ReplyBody::Page { .. }
+            | ReplyBody::Woken { .. }
+            | ReplyBody::Left
+            | ReplyBody::Txn { .. }
+            | ReplyBody::Cut { .. }
+            | ReplyBody::NoView { .. }
+            | ReplyBody::Watched { .. }
+            | ReplyBody::WatchHistory { .. }
+            | ReplyBody::Sessions { .. }
+            | ReplyBody::SessionsFound { .. }
+            | ReplyBody::SessionChecked { .. }
+            | ReplyBody::Description { .. } => {
+                return Err(NodeError::Failed(format!("node {node} sent an unexpected reply")));
             }
         };
-        let descriptors = within(timeout, ask).await?;
         self.learn(&descriptors);
         self.verify_hidden_owner(position.position(), &descriptors);
         Ok(descriptors)
+    }
+
+    /// Sends a request that belongs to no user. `timeout` is a minimum; see [`scatter_wire::connection::Call::within`].
+    pub(crate) async fn query(
+        &self,
+        connection: &Connection,
+        body: ClientBody,
+        timeout: Duration,
+    ) -> Result<ReplyBody, NodeError> {
+        let (node, budget_ms) = (connection.identity().node, u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX));
+        let failed = |error: CallError| {
+            self.nodes.drop_closed(node);
+            NodeError::Failed(error.to_string())
+        };
+        match connection.call(body, budget_ms, NO_FORWARDING).map_err(failed)?.within(timeout).await {
+            Ok(reply) => reply.map_err(failed),
+            Err(limit) => Err(NodeError::Failed(format!("no answer within {} ms", limit.as_millis()))),
+        }
     }
 
     pub(crate) async fn describe(&self, connection: &Connection) -> Result<Description, NodeError> {
@@ -214,13 +241,7 @@ impl Shared {
         timeout: Duration,
     ) -> Result<Description, NodeError> {
         let failed = |text: String| NodeError::Failed(text);
-        let budget_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        let call = connection.call(ClientBody::Describe, budget_ms, NO_FORWARDING).map_err(|error| {
-            self.nodes.drop_closed(connection.identity().node);
-            failed(error.to_string())
-        })?;
-        let reply = within(timeout, async { call.await.map_err(|error| failed(error.to_string())) }).await?;
-        match reply {
+        match self.query(connection, ClientBody::Describe, timeout).await? {
             ReplyBody::Description { description } => {
                 self.nodes.confirm(connection, description.cluster).await?;
                 if description.cluster.is_some() {
@@ -256,12 +277,5 @@ impl Shared {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))
             }
         }
-    }
-}
-
-async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, NodeError>>) -> Result<T, NodeError> {
-    match tokio::time::timeout(limit, work).await {
-        Ok(result) => result,
-        Err(_) => Err(NodeError::Failed(format!("no answer within {} ms", limit.as_millis()))),
     }
 }

@@ -6,6 +6,7 @@ use crate::client::SHED_RETRY_AFTER;
 use crate::error::{AdminError, ReadError, Reason, WriteError};
 use crate::fair_semaphore::Permit;
 use crate::lanes::OpenLane;
+use crate::nodes::BULK_BYTES;
 use crate::requests::{ReadReply, Served, WriteReply};
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Command, Idempotency, Operation, Outcome};
@@ -50,6 +51,10 @@ pub(crate) trait Work {
     fn member_body(&self) -> ClientBody {
         self.body()
     }
+    /// Returns true if the request or its expected reply is large, so that small requests should not wait behind it.
+    fn is_large(&self) -> bool {
+        false
+    }
     fn sent(&mut self);
     /// Called right after an attempt is sent, with the connection that carried the attempt.
     fn on_sent_over(&mut self, _connection: &Connection) {}
@@ -79,6 +84,8 @@ pub(crate) trait Work {
 pub(crate) struct ReadWork {
     pub(crate) key: Key,
     pub(crate) consistency: Consistency,
+    /// True if the value was large at its last read.
+    pub(crate) is_large: bool,
 }
 
 impl Work for ReadWork {
@@ -90,6 +97,10 @@ impl Work for ReadWork {
 
     fn member_body(&self) -> ClientBody {
         ClientBody::MemberRead { key: self.key.clone() }
+    }
+
+    fn is_large(&self) -> bool {
+        self.is_large
     }
 
     fn sent(&mut self) {}
@@ -155,6 +166,10 @@ impl Work for WriteWork {
 
     fn body(&self) -> ClientBody {
         self.body.clone()
+    }
+
+    fn is_large(&self) -> bool {
+        matches!(&self.body, ClientBody::Write { command } if command.len() >= BULK_BYTES)
     }
 
     fn sent(&mut self) {

@@ -3,7 +3,9 @@
 
 mod clock;
 mod cuts;
+mod distant;
 mod shed;
+mod slow_link;
 mod stalled;
 mod txn;
 

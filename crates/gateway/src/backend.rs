@@ -113,7 +113,8 @@ impl Backend for ClientBackend {
     }
 
     async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
-        let cut = self.client.take_cut(request.kind, request.hold, request.ttl, time_left(request.deadline)).await;
+        let hold = if request.is_default_hold { self.client.timeout_for_all_nodes(request.hold) } else { request.hold };
+        let cut = self.client.take_cut(request.kind, hold, request.ttl, time_left(request.deadline)).await;
         Ok(CutReply {
             cut: cut.map_err(cut_failure)?,
             cluster: self.client.cluster_id().unwrap_or_default(),

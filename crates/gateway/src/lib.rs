@@ -82,10 +82,7 @@ fn readiness(client: Client, settings: &GatewaySettings) -> Readiness {
         if client.is_ready() {
             return cut_off(&client).map_or(Ok(()), Err);
         }
-        Err(if client.ring().routes().is_empty() {
-            unknown.clone()
-        } else {
-            "no group is known to have a leader".into()
-        })
+        let reason = if client.ring().routes().is_empty() { &unknown } else { "no group is known to have a leader" };
+        Err(client.with_connect_failures(reason))
     })
 }

@@ -175,7 +175,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     scatter_node::checks::start(&settings, identity.node, serving.clone(), client.clone())?;
 
     let api_metrics = ApiMetrics::register(&registry)?;
-    let site = site(readiness(serving.clone(), apply)).with_routes(status::routes(serving, identity));
+    let site = site(readiness(serving.clone(), apply, client.clone())).with_routes(status::routes(serving, identity));
     let backend = NodeBackend::new(service, ClientBackend::new(client));
     let api = Arc::new(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
     consul.open(api.clone());
@@ -284,8 +284,11 @@ fn identity(settings: &NodeSettings, booted: &BootedNode) -> Identity {
     }
 }
 
-fn readiness(serving: Arc<ServingState>, apply: apply::ApplyHandle) -> Readiness {
-    Arc::new(move || status::ready(&serving).and_then(|()| apply.has_watch_history()))
+fn readiness(serving: Arc<ServingState>, apply: apply::ApplyHandle, client: Client) -> Readiness {
+    Arc::new(move || {
+        let ready = status::ready(&serving).and_then(|()| apply.has_watch_history());
+        ready.map_err(|reason| client.with_connect_failures(&reason))
+    })
 }
 
 type ConsensusHandles = (

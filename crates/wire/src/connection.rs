@@ -7,11 +7,13 @@
 
 mod error;
 mod liveness;
+mod pace;
 mod waiters;
 
-pub use error::{CallError, ConnectError};
+pub use error::{CallError, ConnectError, ConnectStep};
 pub use liveness::{HEARTBEAT_ID, heartbeat};
 
+use crate::dial::timeout::scaled;
 use crate::dial::{Dialler, failure};
 use crate::frame::{DEFAULT_FRAME_LIMIT, FrameBatch, FrameBuffer, FrameError, Versions, decode_batch};
 use crate::hello::Identity;
@@ -21,6 +23,7 @@ use crate::request::{ClientBody, ClientRequest};
 use crate::socket;
 use crate::trace;
 use bytes::{Buf, Bytes, BytesMut};
+use pace::Pace;
 use parking_lot::Mutex;
 use scatter_protocol::types::NodeId;
 use scatter_tls::Stream;
@@ -50,9 +53,9 @@ pub struct ConnectionOptions {
     pub agent: String,
     /// The maximum size of a frame in bytes, which also bounds a single request or reply.
     pub frame_limit: usize,
-    /// The timeout for connecting to one address, including the handshake but not the DNS lookup.
+    /// The minimum timeout for each [`ConnectStep`] at one address. It excludes the DNS lookup.
     pub connect_timeout: Duration,
-    /// How long a write may make no progress, or a ping may get no answer, before the connection counts as dead.
+    /// How long data may stay unacknowledged, or a ping may get no answer, before the connection counts as dead.
     pub stall_timeout: Duration,
     /// The maximum number of requests awaiting a reply. Further requests fail with [`CallError::Busy`].
     pub max_in_flight: usize,
@@ -177,6 +180,7 @@ struct State {
     /// True while the connection's task is writing. Callers must not write meanwhile.
     writing: bool,
     waiters: Waiters,
+    pace: Pace,
     /// The peak number of requests in flight since the connection was last idle.
     peak_in_flight: usize,
     /// The number of requests appended so far, which is also the sequence number of the latest request.
@@ -198,23 +202,26 @@ impl Connection {
         dialler.connect(address, limit, |stream| Self::establish(stream, address, options, false)).await
     }
 
-    /// Connects within `limit` to the node `to` through the node at `relay`. TLS still ends at `to`.
+    /// Connects to the node `to` through the node at `relay`. TLS still ends at `to`. `limit` is the minimum timeout of
+    /// each step.
     pub async fn connect_through(
         relay: &str,
         to: NodeId,
         options: &ConnectionOptions,
         limit: Duration,
     ) -> Result<Self, ConnectError> {
-        let failed = |error| failure(relay, limit, error);
-        let connect = async {
-            let socket = path::tunnel(relay, to, options, limit).await?;
-            let stream = match options.dialler.tls.connect(socket).await.map_err(failed)? {
-                Some(stream) => stream,
-                None => path::tunnel(relay, to, options, limit).await?.into(),
-            };
-            Self::establish(stream, relay, options.clone(), true).await
+        let begun = Instant::now();
+        let socket = path::tunnel(relay, to, options, limit).await?;
+        let limit = scaled(limit, begun.elapsed());
+        let failed = |step, error| failure(relay, step, limit, error);
+        let secured = tokio::time::timeout(limit, options.dialler.tls.connect(socket)).await;
+        let secured = secured.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let stream = match secured.map_err(|error| failed(ConnectStep::Tls, error))? {
+            Some(stream) => stream,
+            None => path::tunnel(relay, to, options, limit).await?.into(),
         };
-        tokio::time::timeout(limit, connect).await.map_err(|elapsed| failed(elapsed.into()))?
+        let established = tokio::time::timeout(limit, Self::establish(stream, relay, options.clone(), true)).await;
+        established.map_err(|elapsed| failed(ConnectStep::Hello, elapsed.into()))?
     }
 
     async fn establish(
@@ -226,6 +233,7 @@ impl Connection {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
         socket::configure(stream.socket(), options.stall_timeout).map_err(io_error)?;
         let extension = if is_relayed { path::padded(None) } else { Bytes::new() };
+        let begun = Instant::now();
         let (established, _) = path::greet(&mut stream, address, &options, &extension).await?;
         let (mut buffer, version) = (established.buffer, established.version);
         buffer.set_limit(options.frame_limit);
@@ -237,6 +245,7 @@ impl Connection {
                 partial_write: BytesMut::new(),
                 writing: false,
                 waiters: Waiters::default(),
+                pace: Pace::new(begun.elapsed()),
                 peak_in_flight: 0,
                 appended: 0,
                 taken: 0,
@@ -434,6 +443,7 @@ impl Shared {
             });
         }
         state.appended += 1;
+        state.pace.on_request(ticket.id());
         count(&self.options.metrics.requests, 1);
         if is_idle && !state.writing && state.partial_write.is_empty() {
             self.write_directly(state);
@@ -493,6 +503,7 @@ impl Shared {
         {
             let mut state = self.state.lock();
             for reply in replies {
+                state.pace.on_reply(reply.id);
                 if let Some(sender) = state.waiters.remove_by_id(reply.id) {
                     found.push((sender, reply.body));
                 }
@@ -548,11 +559,15 @@ async fn run(shared: Arc<Shared>, mut buffer: FrameBuffer, version: u16) {
 /// cannot deadlock.
 async fn serve(shared: &Shared, buffer: &mut FrameBuffer) -> io::Result<()> {
     let mut writing: Option<BytesMut> = None;
-    let mut stalled_at = Instant::now();
-    loop {
+    let deliver_frames = |buffer: &mut FrameBuffer| -> io::Result<()> {
         while let Some(frame) = buffer.next_frame()? {
             shared.deliver(decode_batch(frame)?);
         }
+        shared.state.lock().pace.on_read(!buffer.is_empty());
+        Ok(())
+    };
+    deliver_frames(buffer)?;
+    loop {
         tokio::select! {
             biased;
             read = shared.stream.receive(buffer.space()) => {
@@ -563,6 +578,7 @@ async fn serve(shared: &Shared, buffer: &mut FrameBuffer) -> io::Result<()> {
                 buffer.filled(read);
                 shared.has_received.store(true, Ordering::Relaxed);
                 count(&shared.options.metrics.bytes_received, read);
+                deliver_frames(buffer)?;
             }
             () = shared.wake.notified(), if writing.is_none() => {
                 // Yield, so that runnable callers can add their requests to this batch.
@@ -571,19 +587,14 @@ async fn serve(shared: &Shared, buffer: &mut FrameBuffer) -> io::Result<()> {
                     return Ok(());
                 }
                 writing = shared.take();
-                stalled_at = Instant::now() + shared.options.stall_timeout;
             }
             writable = shared.stream.socket().writable(), if writing.is_some() => writable?,
-            () = tokio::time::sleep_until(stalled_at), if writing.is_some() => {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "the write timed out"));
-            }
         }
         while let Some(bytes) = &mut writing {
             match shared.stream.try_write(bytes) {
                 Ok(written) => {
                     shared.count_write(written);
                     bytes.advance(written);
-                    stalled_at = Instant::now() + shared.options.stall_timeout;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),

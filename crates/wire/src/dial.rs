@@ -7,12 +7,15 @@
 //! ```
 //!
 //! If the first name server is down, every lookup takes seconds. The connect timeout therefore excludes the lookup. The
-//! timeout applies to each address, from the first packet to the end of the handshake.
+//! timeout applies to each address and to each [`ConnectStep`], and follows the round trip by the rule in [`timeout`].
 
 mod dns_cache;
+mod history;
+pub mod timeout;
 
-use crate::connection::ConnectError;
+use crate::connection::{ConnectError, ConnectStep};
 use dns_cache::{DnsCache, DnsEntry};
+use history::{History, Record};
 use scatter_tls::{Stream, Tls};
 use std::fmt;
 use std::future::Future;
@@ -21,9 +24,10 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
+use timeout::{MAX_ROUND_TRIP, scaled};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 /// The timeout for resolving a name that has no cached addresses. The timeout is long because the system resolver takes
 /// several seconds to fail over to another name server.
@@ -35,6 +39,9 @@ const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
 /// The time that a connection attempt runs alone before the host name's next IP address is tried in parallel (RFC
 /// 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
+
+/// The number of [`ConnectStep`]s.
+const STEPS: u32 = 3;
 
 /// A pending DNS lookup.
 pub type DnsLookup = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
@@ -55,10 +62,11 @@ impl Resolver for SystemResolver {
     }
 }
 
-/// Opens connections. Clones share a DNS cache.
+/// Opens connections. Clones share a DNS cache and the measured round trips.
 #[derive(Clone, Debug)]
 pub struct Dialler {
     dns_cache: Arc<DnsCache>,
+    history: Arc<History>,
     pub(crate) tls: Tls,
 }
 
@@ -74,15 +82,13 @@ impl Default for Dialler {
 struct TcpConnection {
     stream: TcpStream,
     socket: SocketAddr,
-    /// The deadline for the handshake.
-    deadline: Instant,
 }
 
 impl Dialler {
     /// Creates a dialler that uses `resolver`.
     #[must_use]
     pub fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { dns_cache: Arc::new(DnsCache::new(resolver)), tls: Tls::default() }
+        Self { dns_cache: Arc::new(DnsCache::new(resolver)), history: Arc::default(), tls: Tls::default() }
     }
 
     /// Makes the dialler use TLS according to the setting `tls.peers`.
@@ -91,8 +97,20 @@ impl Dialler {
         Self { tls, ..self }
     }
 
-    /// Connects to `address` (host:port) and calls `handshake` on the stream. For each resolved IP address, connecting
-    /// and the handshake must together finish within `limit`. An IP address whose handshake fails is tried last on the
+    /// Returns a dialler whose timeouts neither depend on earlier attempts nor affect later ones.
+    pub(crate) fn without_history(&self) -> Self {
+        Self { history: Arc::default(), ..self.clone() }
+    }
+
+    /// Returns how long a caller should wait for all steps of a connection to `address`. The result grows once the TCP
+    /// connection has shown the distance, so pass this function to [`timeout::within`].
+    #[must_use]
+    pub fn total_timeout(&self, address: &str, configured: Duration) -> Duration {
+        configured.max(STEPS * scaled(Duration::ZERO, self.history.record(address).round_trip()))
+    }
+
+    /// Connects to `address` (host:port) and calls `handshake` on the stream. For each resolved IP address, each step
+    /// may take `limit`, or longer if the address is distant. An IP address whose handshake fails is tried last on the
     /// next call.
     pub async fn connect<T, F>(
         &self,
@@ -118,22 +136,33 @@ impl Dialler {
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
-        let failed = |error| failure(address, limit, error);
-        let by_address = self.resolve_and_connect(address, limit);
+        let record = self.history.record(address);
+        let tcp_limit = scaled(limit, record.round_trip());
+        let by_address = self.resolve_and_connect(address, tcp_limit, &record);
         let tcp = match hint {
-            Some(hint) => prefer(async { Ok((connect_socket(hint, limit).await?, None)) }, by_address).await,
+            Some(hint) => {
+                let by_hint = async { Ok((connect_socket(hint, tcp_limit, Arc::clone(&record)).await?, None)) };
+                prefer(by_hint, by_address).await
+            }
             None => by_address.await,
         };
-        let (tcp, name) = tcp.map_err(failed)?;
-        let established = async {
-            let stream = match self.tls.connect(tcp.stream).await.map_err(failed)? {
-                Some(stream) => stream,
-                None => TcpStream::connect(tcp.socket).await.map_err(failed)?.into(),
-            };
-            handshake(stream).await
+        let (tcp, name) = tcp.map_err(|error| failure(address, ConnectStep::Tcp, tcp_limit, error))?;
+        let (begun, limit) = (Instant::now(), record.handshake_timeout(limit));
+        let expired = |step, limit| {
+            record.on_handshake_timeout(limit);
+            failure(address, step, limit, io::ErrorKind::TimedOut.into())
         };
-        let established = timeout_at(tcp.deadline, established).await;
-        let established = established.unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))?;
+        let secure = async {
+            match self.tls.connect(tcp.stream).await? {
+                Some(stream) => Ok(stream),
+                None => Ok(TcpStream::connect(tcp.socket).await?.into()),
+            }
+        };
+        let stream = timeout(limit, secure).await.map_err(|_| expired(ConnectStep::Tls, limit))?;
+        let stream = stream.map_err(|error| failure(address, ConnectStep::Tls, limit, error))?;
+        let limit = scaled(limit, begun.elapsed());
+        let established = timeout(limit, handshake(stream)).await.map_err(|_| expired(ConnectStep::Hello, limit))??;
+        record.on_established(begun.elapsed());
         if let Some(name) = name {
             name.record_success(tcp.socket);
         }
@@ -144,12 +173,13 @@ impl Dialler {
         &self,
         address: &str,
         limit: Duration,
+        record: &Arc<Record>,
     ) -> io::Result<(TcpConnection, Option<Arc<DnsEntry>>)> {
         if let Ok(socket) = address.parse() {
-            return Ok((connect_socket(socket, limit).await?, None));
+            return Ok((connect_socket(socket, limit, Arc::clone(record)).await?, None));
         }
         let (name, candidates) = self.look_up(address).await?;
-        Ok((race(&name, candidates, limit).await?, Some(name)))
+        Ok((race(&name, candidates, limit, record).await?, Some(name)))
     }
 
     /// Resolves `address` (host:port) to a non-empty list of socket addresses, in order of preference.
@@ -204,7 +234,12 @@ async fn prefer<T>(
 
 /// Connects to the first of `candidates` that accepts. The attempts are staggered and overlap, so an address that drops
 /// all packets does not block the others.
-async fn race(name: &DnsEntry, candidates: Vec<SocketAddr>, limit: Duration) -> io::Result<TcpConnection> {
+async fn race(
+    name: &DnsEntry,
+    candidates: Vec<SocketAddr>,
+    limit: Duration,
+    record: &Arc<Record>,
+) -> io::Result<TcpConnection> {
     let mut candidates = candidates.into_iter();
     let mut attempts = JoinSet::new();
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
@@ -212,7 +247,7 @@ async fn race(name: &DnsEntry, candidates: Vec<SocketAddr>, limit: Duration) -> 
         if let Some(socket) = candidates.next() {
             // Record the attempt first, because this future may be cancelled at any time.
             name.record_attempt(socket);
-            attempts.spawn(connect_socket(socket, limit));
+            attempts.spawn(connect_socket(socket, limit, Arc::clone(record)));
         }
         tokio::select! {
             Some(ended) = attempts.join_next() => match ended {
@@ -226,16 +261,27 @@ async fn race(name: &DnsEntry, candidates: Vec<SocketAddr>, limit: Duration) -> 
     }
 }
 
-async fn connect_socket(socket: SocketAddr, limit: Duration) -> io::Result<TcpConnection> {
-    let deadline = Instant::now() + limit;
-    let stream = timeout_at(deadline, TcpStream::connect(socket)).await??;
-    Ok(TcpConnection { stream, socket, deadline })
+async fn connect_socket(socket: SocketAddr, limit: Duration, record: Arc<Record>) -> io::Result<TcpConnection> {
+    let begun = Instant::now();
+    let mut connect = Box::pin(async move {
+        let stream = TcpStream::connect(socket).await?;
+        record.on_connected(&stream, begun.elapsed());
+        Ok(TcpConnection { stream, socket })
+    });
+    timeout(limit, &mut connect).await.unwrap_or_else(|elapsed| {
+        // A late answer still measures the round trip for the next attempt.
+        if let Some(rest) = MAX_ROUND_TRIP.checked_sub(limit).filter(|rest| !rest.is_zero()) {
+            tokio::spawn(timeout(rest, connect));
+        }
+        Err(elapsed.into())
+    })
 }
 
-pub(crate) fn failure(address: &str, limit: Duration, error: io::Error) -> ConnectError {
+pub(crate) fn failure(address: &str, step: ConnectStep, limit: Duration, error: io::Error) -> ConnectError {
     let address = address.to_owned();
     if error.kind() == io::ErrorKind::TimedOut {
-        return ConnectError::Timeout { address, timeout_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX) };
+        let timeout_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
+        return ConnectError::Timeout { address, step, timeout_ms };
     }
     ConnectError::Io { address, error }
 }

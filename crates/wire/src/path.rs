@@ -3,7 +3,8 @@
 //! Both use a client handshake that is padded to more than one packet in each direction. A path with a wrong MTU
 //! passes an ordinary handshake, and blocks its connection at the first large request.
 
-use crate::connection::{ConnectError, ConnectionOptions};
+use crate::connection::{ConnectError, ConnectStep, ConnectionOptions};
+use crate::dial::timeout::scaled;
 use crate::handshake::{self, Established, HandshakeError};
 use crate::hello::{Hello, Identity};
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// The first wire version with [`HelloExtension`], heartbeats for clients and acknowledgements between nodes.
 pub const SINCE: u16 = 9;
@@ -43,7 +44,7 @@ codec_struct!(HelloExtension { relay_to, padding });
 /// The reason why a path failed its [`check`].
 #[derive(Debug, thiserror::Error)]
 pub enum PathError {
-    /// A padded handshake timed out, while an ordinary one succeeded.
+    /// Two padded handshakes timed out, while an ordinary one succeeded.
     #[error("small packets arrive, but large ones do not; check the MTU")]
     DropsLargePackets,
     /// The node is unreachable, stopped or overloaded.
@@ -51,26 +52,49 @@ pub enum PathError {
     Failed(ConnectError),
 }
 
-/// Tests on a separate connection that large packets reach the node at `address` and return within `limit`. Only the
-/// first direction is tested if the node's wire version is older than [`SINCE`].
+/// Tests on separate connections that large packets reach the node at `address` and return. `limit` is the minimum
+/// timeout of each step. Only the first direction is tested if the node's wire version is older than [`SINCE`].
 pub async fn check(address: &str, options: &ConnectionOptions, limit: Duration) -> Result<Identity, PathError> {
-    let attempt = |extension: Bytes, limit| {
-        options.dialler.connect(address, limit, move |mut stream| async move {
-            Ok(greet(&mut stream, address, options, &extension).await?.0.identity)
-        })
+    let attempt = |extension: Bytes, limit| async move {
+        let timed = move |mut stream| async move {
+            let begun = Instant::now();
+            Ok((greet(&mut stream, address, options, &extension).await?.0.identity, begun.elapsed()))
+        };
+        options.dialler.without_history().connect(address, limit, timed).await
     };
-    let mut large = pin!(attempt(padded(None), limit));
-    if let Ok(result) = timeout(MAX_HEAD_START.min(limit / 4), &mut large).await {
-        return result.map_err(PathError::Failed);
+    let mut first = pin!(attempt(padded(None), limit));
+    if let Ok(result) = timeout(MAX_HEAD_START.min(limit / 4), &mut first).await {
+        return result.map(|(identity, _)| identity).map_err(PathError::Failed);
     }
-    // The small handshake starts later and must end sooner, so a node that is merely slow fails both or neither.
-    match tokio::join!(large, attempt(Bytes::new(), limit / 2)) {
-        // With a long `limit`, the node gives up first and closes the connection.
-        (Err(ConnectError::Timeout { .. } | ConnectError::Handshake { error: HandshakeError::Io(_), .. }), Ok(_)) => {
+    // A node that is merely slow fails the small handshake too. A distant or busy link passes the second padded one,
+    // whose timeout follows the small one's round trip.
+    let mut second = pin!(async {
+        let (_, round_trip) = attempt(Bytes::new(), limit / 2).await.ok()?;
+        Some(attempt(padded(None), scaled(limit / 2, round_trip)).await)
+    });
+    let results = tokio::select! {
+        result = &mut first => if result.is_ok() { (result, None) } else { (result, second.await) },
+        result = &mut second => match result {
+            Some(result @ Ok(_)) => (result, None),
+            _ => (first.await, result),
+        },
+    };
+    match results {
+        (Ok((identity, _)), _) | (_, Some(Ok((identity, _)))) => Ok(identity),
+        (Err(first), Some(Err(second))) if is_unanswered(&first) && is_unanswered(&second) => {
             Err(PathError::DropsLargePackets)
         }
-        (result, _) => result.map_err(PathError::Failed),
+        (Err(error), _) => Err(PathError::Failed(error)),
     }
+}
+
+/// Returns true if a handshake got no answer. With a long timeout, the node gives up first and closes the connection.
+const fn is_unanswered(error: &ConnectError) -> bool {
+    matches!(
+        error,
+        ConnectError::Timeout { step: ConnectStep::Tls | ConnectStep::Hello, .. }
+            | ConnectError::Handshake { error: HandshakeError::Io(_), .. }
+    )
 }
 
 pub(crate) fn padded(relay_to: Option<NodeId>) -> Bytes {
@@ -112,8 +136,8 @@ pub(crate) async fn tunnel(
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn loss_is_found_if_the_node_gives_up_before_the_check() {
+    /// Checks a node that closes the first padded handshake after the small one. It answers the second if told to.
+    async fn check_after_one_loss(answers_second: bool) -> Result<Identity, PathError> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let (address, options) = (listener.local_addr().expect("bound").to_string(), ConnectionOptions::default());
         let identity = Identity {
@@ -131,10 +155,25 @@ mod tests {
             let large = listener.accept().await.expect("a connection");
             let (mut small, _) = listener.accept().await.expect("a connection");
             handshake::accept(&mut small).await.expect("a hello");
-            handshake::welcome(&mut small, identity).await.expect("written");
+            handshake::welcome(&mut small, identity.clone()).await.expect("written");
             drop(large);
+            let (mut second, _) = listener.accept().await.expect("a connection");
+            handshake::accept(&mut second).await.expect("a hello");
+            if answers_second {
+                handshake::welcome(&mut second, identity).await.expect("written");
+            }
         };
-        let (result, ()) = tokio::join!(check(&address, &options, Duration::from_secs(60)), node);
+        tokio::join!(check(&address, &options, Duration::from_secs(60)), node).0
+    }
+
+    #[tokio::test]
+    async fn loss_is_found_if_the_node_gives_up_before_the_check() {
+        let result = check_after_one_loss(false).await;
         assert!(matches!(result, Err(PathError::DropsLargePackets)), "{result:?}");
+    }
+
+    #[tokio::test]
+    async fn one_unlucky_handshake_is_no_loss_of_large_packets() {
+        check_after_one_loss(true).await.expect("large packets pass");
     }
 }

@@ -109,7 +109,7 @@ mod tests {
                     let buffer = || socket2::SockRef::from(&stream).send_buffer_size().unwrap();
                     let before = buffer();
                     widen_send_buffer(&stream).unwrap();
-                    assert!(buffer() >= before);
+                    assert!(buffer() >= before && backlog(&stream).is_none());
                     assert!(round_trip(&stream).is_none_or(|measured| measured.minimum <= measured.smoothed));
                 }
             }

@@ -2,7 +2,7 @@
 
 use crate::connection::{ConnectError, Connection, ConnectionOptions};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -16,8 +16,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The maximum number of addresses. At the limit, all addresses without an open connection are evicted.
 const MAX_ADDRESSES: usize = 4096;
 
-/// Holds one connection per address. Concurrent callers share a connection attempt. After a failed attempt, callers
-/// fail immediately until an exponential backoff has elapsed.
+/// A failure is reported for this long. An address that nobody needs gets no further attempts.
+const FAILURE_EXPIRY: Duration = Duration::from_secs(10);
+
+/// Holds one connection per address. Concurrent callers share a connection attempt, which continues if they stop
+/// waiting. After a failed attempt, callers fail immediately until an exponential backoff has elapsed.
 #[derive(Clone, Debug)]
 pub struct Pool {
     inner: Arc<Inner>,
@@ -33,13 +36,17 @@ struct Inner {
 struct Address {
     current: Mutex<Option<Connection>>,
     /// Locked for the duration of a connection attempt.
-    attempt: tokio::sync::Mutex<Attempts>,
+    dialling: Arc<tokio::sync::Mutex<()>>,
+    outage: Mutex<Option<Outage>>,
 }
 
-#[derive(Default, Debug)]
-struct Attempts {
+/// The consecutive failed attempts at one address.
+#[derive(Debug)]
+struct Outage {
     failures: u32,
-    not_before: Option<Instant>,
+    first_at: Instant,
+    last_at: Instant,
+    not_before: Instant,
     last: String,
 }
 
@@ -63,24 +70,36 @@ impl Pool {
         if let Some(connection) = entry.open_connection() {
             return Ok(connection);
         }
-        let mut attempts = entry.attempt.lock().await;
+        let dialling = Arc::clone(&entry.dialling).lock_owned().await;
         if let Some(connection) = entry.open_connection() {
             return Ok(connection);
         }
-        if attempts.not_before.is_some_and(|moment| Instant::now() < moment) {
-            return Err(ConnectError::BackingOff { address: address.to_owned(), last: attempts.last.clone() });
+        if let Some(outage) = entry.outage.lock().as_ref().filter(|outage| Instant::now() < outage.not_before) {
+            return Err(ConnectError::BackingOff { address: address.to_owned(), last: outage.last.clone() });
         }
-        match Connection::connect(address, self.inner.options.clone()).await {
-            Ok(connection) => {
-                *attempts = Attempts::default();
-                *entry.current.lock() = Some(connection.clone());
-                Ok(connection)
-            }
-            Err(error) => {
-                attempts.record_failure(&error);
-                Err(error)
-            }
-        }
+        let (target, options) = (address.to_owned(), self.inner.options.clone());
+        let attempt = tokio::spawn(async move {
+            let result = Connection::connect(&target, options).await;
+            entry.record(&result);
+            drop(dialling);
+            result
+        });
+        attempt.await.map_err(|error| ConnectError::Io { address: address.to_owned(), error: error.into() })?
+    }
+
+    /// Returns how long to wait for [`Self::connection`]. See [`crate::Dialler::total_timeout`].
+    #[must_use]
+    pub fn total_timeout(&self, address: &str, configured: Duration) -> Duration {
+        self.inner.options.dialler.total_timeout(address, configured)
+    }
+
+    /// Returns the last error of each address whose attempts have been failing for at least `minimum`, by address.
+    #[must_use]
+    pub fn failures(&self, minimum: Duration) -> BTreeMap<String, String> {
+        let is_current = |it: &&Outage| it.last_at - it.first_at >= minimum && it.last_at.elapsed() < FAILURE_EXPIRY;
+        let error = |entry: &Address| Some(entry.outage.lock().as_ref().filter(is_current)?.last.clone());
+        let addresses = self.inner.addresses.lock();
+        addresses.iter().filter_map(|(address, entry)| error(entry).map(|error| (address.clone(), error))).collect()
     }
 
     /// Removes the connection to `address` from the pool. Once the last clone of the connection is dropped, the
@@ -116,14 +135,19 @@ impl Address {
         }
         current.clone()
     }
-}
 
-impl Attempts {
-    fn record_failure(&mut self, error: &ConnectError) {
-        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(10)).min(MAX_BACKOFF);
-        self.failures += 1;
-        // Add jitter, so that the clients of a restarted node do not all reconnect at once.
-        self.not_before = Some(Instant::now() + backoff.mul_f64(rand::random_range(0.5..1.0)));
-        self.last = error.to_string();
+    fn record(&self, result: &Result<Connection, ConnectError>) {
+        let (mut outage, now) = (self.outage.lock(), Instant::now());
+        let (failures, first_at) = outage.take().map_or((0, now), |outage| (outage.failures, outage.first_at));
+        match result {
+            Ok(connection) => *self.current.lock() = Some(connection.clone()),
+            Err(error) => {
+                let backoff = INITIAL_BACKOFF.saturating_mul(1 << failures.min(10)).min(MAX_BACKOFF);
+                // Add jitter, so that the clients of a restarted node do not all reconnect at once.
+                let not_before = now + backoff.mul_f64(rand::random_range(0.5..1.0));
+                let (failures, last) = (failures.saturating_add(1), error.to_string());
+                *outage = Some(Outage { failures, first_at, last_at: now, not_before, last });
+            }
+        }
     }
 }

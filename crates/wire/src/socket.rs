@@ -18,6 +18,15 @@ pub fn configure(stream: &TcpStream, dead_after: Duration) -> io::Result<()> {
     platform::set_user_timeout(stream, dead_after)
 }
 
+/// The state of a connection whose kernel holds bytes that it could not send yet.
+#[derive(Clone, Copy, Debug)]
+pub struct Backlog {
+    /// The time since data was last sent or last acknowledged, whichever is longer.
+    pub idle: Duration,
+    /// True if the peer has acknowledged all data, but accepts no more.
+    pub is_window_closed: bool,
+}
+
 /// The kernel's measurements of a connection's round-trip time and packet loss.
 #[derive(Clone, Copy, Debug)]
 pub struct RoundTrip {

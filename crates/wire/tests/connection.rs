@@ -264,6 +264,39 @@ async fn write_stall_closes_connection() {
 }
 
 #[tokio::test]
+async fn connection_stays_open_while_a_live_node_does_not_read() {
+    let (listener, address) = listen().await;
+    let stall_timeout = Duration::from_secs(2);
+    let (mut fake_node, connection) = tokio::join!(
+        FakeNode::accept(&listener),
+        Connection::connect(&address, ConnectionOptions { stall_timeout, ..options() })
+    );
+    let connection = connection.expect("connected");
+    let call = connection.call(write("z".repeat(24 << 20)), 1000, 0).expect("accepted");
+    for _ in 0..25 {
+        tokio::time::sleep(stall_timeout / 10).await;
+        fake_node.reply([(scatter_wire::connection::HEARTBEAT_ID, String::new())]).await;
+    }
+    let id = fake_node.requests().await.expect("the connection is open")[0].id;
+    fake_node.reply([(id, "done".to_owned())]).await;
+    assert_eq!(call.await, ok_reply("done"));
+}
+
+#[tokio::test]
+async fn pool_finishes_an_attempt_that_its_caller_has_abandoned() {
+    let (listener, address) = listen().await;
+    let pool = Pool::new(options());
+    let (mut stream, _) = tokio::select! {
+        accepted = listener.accept() => accepted.expect("a connection"),
+        result = pool.connection(&address) => panic!("nobody has answered: {result:?}"),
+    };
+    drop(listener);
+    handshake::accept(&mut stream).await.expect("a hello");
+    handshake::welcome(&mut stream, identity()).await.expect("written");
+    pool.connection(&address).await.expect("the first attempt succeeds");
+}
+
+#[tokio::test]
 async fn reports_handshake_rejection() {
     let (listener, address) = listen().await;
     let server = tokio::spawn(async move {

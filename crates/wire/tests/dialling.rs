@@ -173,6 +173,26 @@ async fn black_hole_does_not_block_next_address() {
 }
 
 #[tokio::test]
+async fn timeout_names_its_step_and_backs_off_only_after_the_tcp_connection() {
+    let ((black_hole, _listener, _waiting), limit) = (black_hole().await, Duration::from_millis(200));
+    let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    for (address, step, timeouts) in [
+        (black_hole, "the TCP connection", [200, 200]),
+        (silent.local_addr().expect("bound"), "the Scatter handshake", [200, 400]),
+    ] {
+        let (_, dialler) = fake_dns(&[address], Semaphore::MAX_PERMITS, Duration::ZERO);
+        for ms in timeouts {
+            let error = dial_and_read(&dialler, limit).await.expect_err("no answer").to_string();
+            let (start, end) = error.split_once(" after ").expect("a timeout");
+            assert_eq!(start, format!("cannot connect to {NAME}: {step} timed out"));
+            // A pause of the host can only lengthen the handshake's timeout.
+            let reported: u64 = end.trim_end_matches(" ms").parse().expect("a number");
+            assert!(reported == ms || address != black_hole && reported > ms, "{error}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn unresponsive_address_is_retried_last() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let addresses = [silent.local_addr().expect("bound"), byte_server(b'b').await];

@@ -22,13 +22,15 @@ pub(super) fn create(query: Option<&str>, deadline: Instant) -> Result<CutReques
     let [ttl, hold, mark] = parameters(query, ["ttl", "hold", "mark"])?;
     let kind = if flag("mark", mark)? { CutKind::Marked } else { CutKind::Plain };
     let ttl = duration_up_to("ttl", ttl, MAX_CUT_TTL)?.unwrap_or(DEFAULT_TTL);
-    Ok(CutRequest { kind, hold: duration_up_to("hold", hold, MAX_HOLD)?.unwrap_or(DEFAULT_HOLD), ttl, deadline })
+    let hold = duration_up_to("hold", hold, MAX_HOLD)?;
+    Ok(CutRequest { kind, hold: hold.unwrap_or(DEFAULT_HOLD), is_default_hold: hold.is_none(), ttl, deadline })
 }
 
 pub(super) fn mark(query: Option<&str>, deadline: Instant) -> Result<CutRequest, Problem> {
     let [hold] = parameters(query, ["hold"])?;
+    let is_default_hold = hold.is_none();
     let hold = duration_up_to("hold", hold, MAX_HOLD)?.unwrap_or(DEFAULT_HOLD);
-    Ok(CutRequest { kind: CutKind::MarkOnly, hold, ttl: DEFAULT_TTL, deadline })
+    Ok(CutRequest { kind: CutKind::MarkOnly, hold, is_default_hold, ttl: DEFAULT_TTL, deadline })
 }
 
 pub(super) fn page(cut: &str, query: Option<&str>, deadline: Instant) -> Result<CutPageRequest, Problem> {

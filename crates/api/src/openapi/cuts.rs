@@ -140,7 +140,11 @@ fn required(name: &str, description: &str, schema: Value) -> Value {
 }
 
 fn hold() -> Value {
-    optional("hold", "The longest pause of writes: 250ms by default, at most 2s.", duration_schema())
+    optional(
+        "hold",
+        "The longest pause of writes: at most 2s. The default is 250ms, or more across sites.",
+        duration_schema(),
+    )
 }
 
 fn ttl() -> Value {

@@ -1,7 +1,7 @@
 //! Identifies running node processes, so that a continuous backup notices a restart of the whole cluster.
 
 use crate::Client;
-use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING};
+use crate::shared::DESCRIBE_TIMEOUT;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_protocol::ring::Position;
@@ -17,7 +17,7 @@ const MAX_BOOTS: usize = 16;
 /// The number of its groups that a member is asked about, until it knows a leader.
 const MAX_LOOKUPS: usize = 8;
 
-/// The longest wait for further replies after the first.
+/// The wait for further replies after the first, if all members are near.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
@@ -36,7 +36,7 @@ impl Client {
         while let Ok(Some(reply)) = timeout_at(deadline, replies.next()).await {
             if let Some(boot) = reply {
                 boots.push(boot);
-                deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
+                deadline = deadline.min(Instant::now() + self.timeout_for_all_nodes(STRAGGLER_TIMEOUT));
             }
         }
         boots
@@ -50,9 +50,8 @@ impl Client {
         // An open connection alone does not prove that the process still runs.
         for start in starts.iter().step_by(starts.len().div_ceil(MAX_LOOKUPS)) {
             let body = ClientBody::Locate { position: Boundary::new(Position::clone(start))? };
-            let request = connection.request(body, DESCRIBE_TIMEOUT.as_millis() as u32, NO_FORWARDING);
-            let reply = tokio::time::timeout(DESCRIBE_TIMEOUT, request).await;
-            let Ok(Ok(ReplyBody::Located { descriptors })) = reply else { return None };
+            let reply = self.shared.query(&connection, body, DESCRIBE_TIMEOUT).await;
+            let Ok(ReplyBody::Located { descriptors }) = reply else { return None };
             self.shared.learn(&descriptors);
             // A node that starts on a rolled-back disk replies too, and resumes once its witnesses are rolled back. Its
             // process would link the two histories. It hears of no leader while it is starting or held.

@@ -12,12 +12,14 @@ use scatter_protocol::admission::Limiter;
 use scatter_protocol::cut::{CutCursor, CutId, GroupMark, MissingView, PageSources};
 use scatter_protocol::scan::{Page, PageLimits};
 use scatter_protocol::types::NodeId;
+use scatter_wire::dial::timeout::within;
 use scatter_wire::{ClientBody, Refusal, ReplicaRole, ReplyBody};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout for one node in the first round. Each further round adds the same time, in case all nodes are slow.
+/// The minimum timeout for one node in the first round. Each further round adds the same time, in case all nodes are
+/// slow. A page that is arriving does not time out.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval at which a request surveys the cluster while it cannot reach a node.
@@ -57,6 +59,7 @@ impl FailedSources {
 /// The reason why a node has returned no page.
 enum Miss {
     Gone,
+    Silent,
     Failed(Reason),
 }
 
@@ -90,7 +93,7 @@ impl Client {
             }
             asked.push(node);
             let limit = (ATTEMPT_TIMEOUT * (round + 1)).min(share).min(left());
-            let answer = tokio::time::timeout(limit, self.ask_for_page(node, cursor, rows, limit)).await;
+            let answer = tokio::time::timeout_at(deadline, self.ask_for_page(node, cursor, rows, limit)).await;
             failed.record(node, !matches!(answer, Ok(Ok(_))));
             let is_gone = match answer {
                 Ok(Ok(page)) => return Ok(page),
@@ -100,7 +103,7 @@ impl Client {
                     reason = cause;
                     !is_connected(node) && has_left(&survey, node)
                 }
-                Err(_) => false,
+                Ok(Err(Miss::Silent)) | Err(_) => false,
             };
             sources.on_failure(is_gone.then_some(MissingView::Gone));
         }
@@ -110,7 +113,9 @@ impl Client {
     /// Returns true if every node answers that it has no view of the cut. Views outlive groups and memberships, so the
     /// members of one group are asked first only because they usually make the survey unnecessary.
     pub(super) async fn is_cut_gone(&self, id: CutId, marks: &[GroupMark], deadline: Instant) -> bool {
-        let limit = ATTEMPT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+        // The three rounds below take one exchange each.
+        let limit = ATTEMPT_TIMEOUT.max(3 * self.timeout_for_all_nodes(Duration::ZERO));
+        let limit = limit.min(deadline.saturating_duration_since(Instant::now()) / 2);
         let is_gone = async {
             if !self.all_lack_cut(marks.first().map(|mark| mark.members.clone()).unwrap_or_default(), id, limit).await {
                 return false;
@@ -132,13 +137,17 @@ impl Client {
 
     async fn ask_for_page(&self, node: NodeId, cursor: &CutCursor, rows: u32, limit: Duration) -> Result<Page, Miss> {
         let unreachable = |text: String| Miss::Failed(Reason::Unreachable(text));
-        let connection = self.shared.nodes.connect(node).await.map_err(|error| unreachable(error.to_string()))?;
+        let nodes = &self.shared.nodes;
+        let connected = within(|| nodes.connect_timeout(node, limit), nodes.connect_bulk(node)).await;
+        let connection = connected.map_err(|_| Miss::Silent)?.map_err(|error| unreachable(error.to_string()))?;
         let limits = PageLimits { rows, ..PageLimits::default() };
         let body = ClientBody::CutPage { cursor: Box::new(cursor.clone()), limits };
         if !connection.supports_version(body.since()) {
             return Err(Miss::Gone);
         }
-        let reply = connection.request(body, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX), NO_FORWARDING).await;
+        let call = connection.call(body, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX), NO_FORWARDING);
+        let reply =
+            call.map_err(|error| unreachable(error.to_string()))?.within(limit).await.map_err(|_| Miss::Silent)?;
         Err(Miss::Failed(match reply.map_err(|error| unreachable(error.to_string()))? {
             // The page's epoch is not used for routing, because a view outlives changes of its group.
             ReplyBody::Page { page, .. } => return Ok(page),

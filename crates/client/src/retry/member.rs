@@ -25,12 +25,15 @@ impl<W: Work> RetryLoop<'_, W> {
             return false;
         };
         let target = Target { group: route.group, node, ballot: route.ballot, is_member: true };
+        let timeout = shared.nodes.timeout(route.leader, shared.config.patience);
+        if timeout > shared.config.patience {
+            // The follower must ask a distant leader. Its reply to a lookup shows meanwhile that it is alive.
+            self.member_timeout = timeout.min((self.deadline - self.begun) / 2);
+            shared.refresh_route(node, route.group, route.range.start.clone());
+        }
         drop(view);
         self.member = Some(target);
-        match shared.nodes.existing(node) {
-            Some(connection) => self.call(&connection, target),
-            None => self.connect(target),
-        }
+        self.send_to(target);
         true
     }
 
@@ -41,11 +44,7 @@ impl<W: Work> RetryLoop<'_, W> {
         let Some(member) = self.member.take() else { return };
         self.shared.reads.avoid(member.node, avoid_in);
         self.shared.metrics.member_fallbacks.add();
-        // A read can fall back to the leader before its connection to a distant follower is established. Finish
-        // connecting in the background, so that later reads can use the connection.
-        if let Some((_, dial)) = self.connecting.take() {
-            tokio::spawn(dial);
-        }
+        self.connecting = None;
         self.send();
     }
 

@@ -77,7 +77,7 @@ impl<W: Work> RetryLoop<'_, W> {
         };
         let is_sealed = matches!(ended, AttemptResult::Refused(Refusal::Sealed));
         match self.work.ended(ended) {
-            NextStep::Retry if is_sealed && self.is_too_late_to_wait() => {
+            NextStep::Retry if is_sealed && self.is_too_late_to_wait(target) => {
                 NextStep::Failed(self.failure(Reason::Sealed { retry_after: SHED_RETRY_AFTER }))
             }
             NextStep::Retry if is_sealed && self.begun.elapsed() >= SEALED_SHEDDING_AGE && self.may_shed() => {
@@ -118,11 +118,9 @@ impl<W: Work> RetryLoop<'_, W> {
         }
     }
 
-    fn is_too_late_to_wait(&self) -> bool {
-        let now = Instant::now();
-        now - self.begun >= 2 * SEALED_DEADLINE_MARGIN
-            && now + SEALED_DEADLINE_MARGIN > self.deadline
-            && self.work.give_up() == Certainty::NotApplied
+    fn is_too_late_to_wait(&self, target: Target) -> bool {
+        let (now, margin) = (Instant::now(), self.shared.nodes.timeout([target.node], SEALED_DEADLINE_MARGIN));
+        now - self.begun >= 2 * margin && now + margin > self.deadline && self.work.give_up() == Certainty::NotApplied
     }
 
     fn learn_reply(&mut self, target: Target, reply: &ReplyBody) -> RetryTiming {

@@ -55,7 +55,14 @@ impl Shared {
     async fn refresh(self: &Arc<Self>) {
         let known = self.nodes.known();
         let position = &Boundary::new(Position::first()).expect("the first position is short");
-        let probe = |node| async move { (node, self.locate(node, position, DESCRIBE_TIMEOUT).await.is_ok()) };
+        let probe = |node| async move {
+            let has_replied = self.locate(node, position, DESCRIBE_TIMEOUT).await.is_ok();
+            if !has_replied {
+                // Long polls must not wait for the probes of distant nodes before they leave this one.
+                self.cache.distrust_nodes(&[node]);
+            }
+            (node, has_replied)
+        };
         let (mut alive, mut silent) = (Vec::new(), Vec::new());
         for (node, has_replied) in join_all(sample(&known).into_iter().map(probe)).await {
             if has_replied { &mut alive } else { &mut silent }.push(node);

@@ -3,6 +3,7 @@
 use crate::attempts::{Answer, Attempts, Certainty};
 use crate::client::Client;
 use crate::error::Reason;
+use crate::nodes::BULK_BYTES;
 use crate::requests::Served;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::work::{AttemptResult, Failure, NextStep, Work};
@@ -70,6 +71,10 @@ impl Work for CallWork {
             *wait_ms = wait_ms.saturating_sub(u32::try_from(self.begun.elapsed().as_millis()).unwrap_or(u32::MAX));
         }
         ClientBody::Txn { request }
+    }
+
+    fn is_large(&self) -> bool {
+        matches!(&self.request, TxnRequest::Command { command, .. } if command.len() >= BULK_BYTES)
     }
 
     fn sent(&mut self) {

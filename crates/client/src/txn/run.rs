@@ -1,13 +1,15 @@
 //! Drives the core's [`Coordinator`] over the network.
 
+use super::TxnError;
 use super::read_budget::HeldReads;
-use super::{SupportingGroups, TxnError};
 use crate::attempts::Certainty;
 use crate::cache::RingView;
 use crate::client::Client;
 use crate::error::Reason;
 use crate::lanes::OpenLane;
+use crate::nodes::BULK_BYTES;
 use crate::requests::Served;
+use crate::shared::Shared;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -35,19 +37,31 @@ pub(crate) struct BindAs {
 /// The result of a transaction, and the group that answered its last call.
 type Ending = Result<(TxnResult, Option<Served>), TxnError>;
 
-struct CachedRoutes<'a>(&'a RingView, &'a SupportingGroups);
+struct CachedRoutes<'a> {
+    view: &'a RingView,
+    shared: &'a Shared,
+    /// The timeout of a large transaction, whose values may need that long on a thin link.
+    transfer_timeout: Option<Duration>,
+}
 
 impl Routes for CachedRoutes<'_> {
     fn owner(&self, key: &Key) -> Option<GroupId> {
-        self.0.whole().or_else(|| self.0.owner(&key.position())).map(|route| route.group)
+        self.view.whole().or_else(|| self.view.owner(&key.position())).map(|route| route.group)
     }
 
     fn supports_transactions(&self, group: GroupId) -> bool {
-        self.1.contains(group)
+        self.shared.supporting_groups.contains(group)
     }
 
     fn is_responsive(&self, key: &Key) -> bool {
-        self.owner(key).is_some_and(|group| self.1.has_replied_within(group, RESPONSIVE_FOR))
+        self.owner(key).is_some_and(|group| self.shared.supporting_groups.has_replied_within(group, RESPONSIVE_FOR))
+    }
+
+    fn intent_timeout(&self, key: &Key) -> Duration {
+        let (nodes, route) = (&self.shared.nodes, self.view.owner(&key.position()));
+        let members = || route.into_iter().flat_map(|route| &route.configuration.members).map(|member| member.node);
+        let is_distant = || members().filter_map(|node| nodes.existing(node)).any(|it| it.is_distant());
+        nodes.timeout(members(), INTENT_TIMEOUT).max(self.transfer_timeout.filter(|_| is_distant()).unwrap_or_default())
     }
 }
 
@@ -82,7 +96,8 @@ impl Client {
         let mut lane = shared.lanes.open(anchor_group, waiting).await.ok_or_else(|| self.shed(Limiter::Lanes))?;
         let begun = Instant::now();
         let mut coordinator = {
-            let routes = CachedRoutes(&shared.cache.view(), &shared.supporting_groups);
+            let transfer_timeout = (transaction.bytes() >= BULK_BYTES).then(|| deadline - begun);
+            let routes = CachedRoutes { view: &shared.cache.view(), shared, transfer_timeout };
             let permit =
                 bind_as.permit.map(|(revision, end)| Permit { revision, valid_until: START.after(end - begun) });
             let binding = Binding { owner: bind_as.owner, permit };

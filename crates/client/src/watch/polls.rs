@@ -136,17 +136,14 @@ impl Client {
     pub async fn fetch_history(&self, voter: &Member, request: HistoryRequest) -> Option<HistoryPage> {
         let (nodes, body) = (&self.shared.nodes, ClientBody::WatchHistory { request: Box::new(request) });
         nodes.learn_address(voter.node, &voter.address);
-        let fetch = async {
-            let connection = nodes.connect(voter.node).await.ok()?;
-            if !connection.supports(&body) {
-                return Some(HistoryPage::default());
-            }
-            match connection.request(body, FETCH_TIMEOUT.as_millis() as u32, NO_FORWARDING).await {
-                Ok(ReplyBody::WatchHistory { page }) => Some(*page),
-                _ => None,
-            }
-        };
-        tokio::time::timeout(TIMEOUT, fetch).await.ok()?
+        let connection = tokio::time::timeout(TIMEOUT, nodes.connect(voter.node)).await.ok()?.ok()?;
+        if !connection.supports(&body) {
+            return Some(HistoryPage::default());
+        }
+        match connection.call(body, FETCH_TIMEOUT.as_millis() as u32, NO_FORWARDING).ok()?.within(TIMEOUT).await {
+            Ok(Ok(ReplyBody::WatchHistory { page })) => Some(*page),
+            _ => None,
+        }
     }
 }
 

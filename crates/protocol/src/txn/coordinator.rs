@@ -51,6 +51,10 @@ pub trait Routes {
     fn supports_transactions(&self, group: GroupId) -> bool;
     /// Returns true if the owner of `key` has returned such an outcome within [`RESPONSIVE_FOR`].
     fn is_responsive(&self, key: &Key) -> bool;
+    /// Returns how long intents must last, given the distance of the owner of `key`.
+    fn intent_timeout(&self, _key: &Key) -> Duration {
+        INTENT_TIMEOUT
+    }
 }
 
 /// The result of a [`Call`].
@@ -212,6 +216,9 @@ impl Coordinator {
             last_owner = owner;
         }
         let anchor_is_supported = last_owner.is_some_and(|owner| routes.supports_transactions(owner));
+        // A transaction with one part leaves no intents.
+        let parts = participants.iter().filter(|_| participants.len() > 1);
+        let intent_timeout = parts.map(|part| routes.intent_timeout(&whole.steps[part.steps.start].key)).max();
         let mut coordinator = Self {
             whole,
             anchor,
@@ -225,7 +232,7 @@ impl Coordinator {
             anchor_is_supported: anchor_is_supported.or_bug(Bug::AnchorLevelUnchecked, || true),
             must_restart: false,
             in_doubt: false,
-            intent_timeout: INTENT_TIMEOUT,
+            intent_timeout: intent_timeout.unwrap_or(INTENT_TIMEOUT).min(MAX_INTENT_TIMEOUT),
             wait_until: now.after(timeout / 5 * 4),
             vote: Vote::default(),
             prepared_revision: Version(0),

@@ -3,15 +3,38 @@
 use crate::handshake::HandshakeError;
 use std::io;
 
+/// A step of establishing a connection. Each step takes one round trip.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConnectStep {
+    /// The TCP connection.
+    Tcp,
+    /// The TLS handshake.
+    Tls,
+    /// Scatter's own handshake.
+    Hello,
+}
+
+impl std::fmt::Display for ConnectStep {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Tcp => "the TCP connection",
+            Self::Tls => "the TLS handshake",
+            Self::Hello => "the Scatter handshake",
+        })
+    }
+}
+
 /// An error while establishing a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The address could not be reached in time.
-    #[error("cannot connect to {address} within {timeout_ms} ms")]
+    #[error("cannot connect to {address}: {step} timed out after {timeout_ms} ms")]
     Timeout {
         /// The dialled address.
         address: String,
-        /// The connect timeout in milliseconds.
+        /// The step that timed out.
+        step: ConnectStep,
+        /// The step's timeout in milliseconds.
         timeout_ms: u64,
     },
     /// Connecting failed.

@@ -1,16 +1,18 @@
 //! Closes a connection whose requests get no answers. TCP cannot tell, because a proxy acknowledges any data.
 //!
 //! Any received byte counts as an answer. A request may rightly take long, so a quiet connection sends a ping, which
-//! the node answers without queueing. A node that cannot read the ping yet sends heartbeats instead.
+//! the node answers without queueing. A node that cannot read the ping yet sends heartbeats instead. Such a node
+//! applies backpressure, so its connection stays open however long the requests wait.
 
 use super::Shared;
-use crate::path;
 use crate::reply::{Refusal, ReplyBody};
 use crate::request::{Boundary, ClientBody, ClientRequest};
+use crate::{path, platform};
 use scatter_protocol::ring::Position;
 use scatter_protocol::types::{RequestId, Version};
 use std::io;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The ID of pings, their replies and heartbeats. No call has this ID.
 pub const HEARTBEAT_ID: RequestId = RequestId(u64::MAX);
@@ -30,8 +32,18 @@ impl Shared {
         // An older node sends no heartbeats, so it is also silent during a slow upload.
         let limit = if version >= path::SINCE { INTERVALS } else { 2 * INTERVALS };
         let (mut silent, mut answered, mut sent) = (0, 0, 0);
+        let mut is_held_back = false;
         while silent <= limit {
             tokio::time::sleep(self.options.stall_timeout / INTERVALS).await;
+            let socket = self.stream.socket();
+            if is_held_back != platform::backlog(socket).is_some_and(|backlog| backlog.is_window_closed) {
+                is_held_back = !is_held_back;
+                // The kernel applies its timeout to a closed window too. Zero turns the timeout off.
+                let user_timeout = if is_held_back { Duration::ZERO } else { self.options.stall_timeout };
+                if let Err(error) = platform::set_user_timeout(socket, user_timeout) {
+                    return error;
+                }
+            }
             let mut state = self.state.lock();
             // Only the requests of earlier intervals certainly precede the bytes that arrived in this one.
             let sent_earlier = std::mem::replace(&mut sent, state.appended);

@@ -1,7 +1,7 @@
 //! The calls for Linux.
 
 use super::{Process, check, read_clock};
-use crate::socket::RoundTrip;
+use crate::socket::{Backlog, RoundTrip};
 use libc::pid_t;
 use socket2::{Domain, SockRef, Socket, Type};
 use std::io;
@@ -79,9 +79,7 @@ pub fn widen_send_buffer(stream: &TcpStream) -> io::Result<()> {
     socket.set_send_buffer_size(BUFFER_BYTES / 2)
 }
 
-/// Returns the round-trip time of a connection, if available.
-#[must_use]
-pub fn round_trip(stream: &TcpStream) -> Option<RoundTrip> {
+fn tcp_info(stream: &TcpStream) -> Option<libc::tcp_info> {
     // SAFETY: `tcp_info` contains only integers, so all zeroes is a valid value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
@@ -89,12 +87,27 @@ pub fn round_trip(stream: &TcpStream) -> Option<RoundTrip> {
     let result = unsafe {
         libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length)
     };
+    (result == 0).then_some(info)
+}
+
+/// Returns the state of a connection's unsent bytes, or `None` if there are none.
+#[must_use]
+pub fn backlog(stream: &TcpStream) -> Option<Backlog> {
+    let info = tcp_info(stream).filter(|info| info.tcpi_notsent_bytes > 0)?;
+    let idle = Duration::from_millis(info.tcpi_last_data_sent.max(info.tcpi_last_ack_recv).into());
+    Some(Backlog { idle, is_window_closed: info.tcpi_unacked == 0 })
+}
+
+/// Returns the round-trip time of a connection, if available.
+#[must_use]
+pub fn round_trip(stream: &TcpStream) -> Option<RoundTrip> {
+    let info = tcp_info(stream)?;
     // A kernel without a minimum reports 0 or `u32::MAX`.
     let minimum = if info.tcpi_min_rtt == 0 { info.tcpi_rtt } else { info.tcpi_min_rtt.min(info.tcpi_rtt) };
     let [smoothed, minimum] = [info.tcpi_rtt, minimum].map(|micros| Duration::from_micros(micros.into()));
     let (packets, lost_packets) =
         (info.tcpi_data_segs_out, info.tcpi_total_retrans.saturating_sub(info.tcpi_dsack_dups));
-    (result == 0 && info.tcpi_rtt > 0).then_some(RoundTrip { smoothed, minimum, packets, lost_packets })
+    (info.tcpi_rtt > 0).then_some(RoundTrip { smoothed, minimum, packets, lost_packets })
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The fallback for macOS and other Unix systems.
 
 use super::{Process, read_clock};
-use crate::socket::RoundTrip;
+use crate::socket::{Backlog, RoundTrip};
 use libc::pid_t;
 use std::io::{self, Read as _};
 use std::os::unix::process::CommandExt as _;
@@ -75,6 +75,12 @@ pub fn set_user_timeout(_: &TcpStream, _: Duration) -> io::Result<()> {
 /// Does nothing, so the system's own tuning applies.
 pub fn widen_send_buffer(_: &TcpStream) -> io::Result<()> {
     Ok(())
+}
+
+/// Returns `None`, because no portable call reports the unsent bytes.
+#[must_use]
+pub fn backlog(_: &TcpStream) -> Option<Backlog> {
+    None
 }
 
 /// Returns `None`, because no portable call reports the round-trip time.
