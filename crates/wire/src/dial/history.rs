@@ -15,8 +15,15 @@ const MAX_ADDRESSES: usize = 4096;
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The records of the addresses that were dialled.
-#[derive(Default, Debug)]
+#[derive(Default)]
 pub(super) struct History(Mutex<HashMap<String, Arc<Record>>>);
+
+/// Omits the records, which belong to the whole process.
+impl std::fmt::Debug for History {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("History").finish_non_exhaustive()
+    }
+}
 
 impl History {
     pub(super) fn record(&self, address: &str) -> Arc<Record> {
