@@ -7,7 +7,8 @@
 //! ```
 //!
 //! If the first name server is down, every lookup takes seconds. The connect timeout therefore excludes the lookup. The
-//! timeout applies to each address and to each [`ConnectStep`], and follows the round trip by the rule in [`timeout`].
+//! timeout applies to each address and to each [`ConnectStep`], and follows the round trip by the rule in
+//! [`mod@timeout`].
 
 mod dns_cache;
 mod history;

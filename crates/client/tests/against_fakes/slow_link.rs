@@ -16,7 +16,7 @@ pub(super) async fn slow_link(target: String, round_trip_ms: u64) -> String {
     let (address, delay) = (listener.local_addr().expect("bound"), Duration::from_millis(round_trip_ms / 2));
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
-            let far = TcpStream::connect(&target).await.expect("the node runs");
+            let Ok(far) = TcpStream::connect(&target).await else { return };
             let [(near_in, near_out), (far_in, far_out)] = [near, far].map(|stream| {
                 stream.set_nodelay(true).expect("a socket");
                 stream.into_split()
