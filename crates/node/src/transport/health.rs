@@ -162,6 +162,7 @@ pub(super) async fn check_paths(inner: Rc<Inner>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use scatter_wire::connection::ConnectStep;
 
     #[test]
     fn one_suspect_link_extends_the_round_to_the_compared_peers() {
@@ -193,7 +194,10 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let failures: [fn(&mut Health, Instant); 2] = [Health::on_timeout, |health, now| {
-            health.on_failure(&ConnectError::Timeout { address: "a:1".into(), timeout_ms: 1 }, now);
+            health.on_failure(
+                &ConnectError::Timeout { address: "a:1".into(), step: ConnectStep::Tcp, timeout_ms: 1 },
+                now,
+            );
         }];
         for fail in failures {
             let mut health = Health::default();
@@ -213,7 +217,7 @@ mod tests {
         for answer in [None, Some(PathError::Failed(refusal))] {
             for _ in 0..MIN_FAILED_CHECKS {
                 assert_eq!(health.problem(now), None);
-                let timeout = ConnectError::Timeout { address: "a:1".into(), timeout_ms: 1 };
+                let timeout = ConnectError::Timeout { address: "a:1".into(), step: ConnectStep::Tcp, timeout_ms: 1 };
                 health.on_check(Some(PathError::Failed(timeout)), now);
             }
             assert!(health.problem(now).is_some_and(|text| text.contains("new ones fail")));

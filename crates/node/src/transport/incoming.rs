@@ -2,7 +2,7 @@
 
 use super::acks::Acks;
 use super::relay::Relay;
-use super::{Inner, Link, busy, check_target, clients, handshake_time, is_routine, listen};
+use super::{Inner, Link, busy, check_target, clients, is_routine, listen, scaled};
 use bytes::Bytes;
 use scatter_auth::Permission;
 use scatter_core::codec::Decode as _;
@@ -73,7 +73,7 @@ async fn connection(
     from: SocketAddr,
 ) {
     inner.metrics.accepted_open.add(1);
-    let limit = inner.config.handshake_timeout + handshake_time(socket::round_trip(&socket));
+    let limit = scaled(inner.config.handshake_timeout, socket::round_trip(&socket));
     let evicted = Rc::clone(handshakes.borrow_mut().entry(number).or_default());
     let result = tokio::select! {
         result = tokio::time::timeout(limit, accept_handshake(&inner, socket, from)) => result,

@@ -49,7 +49,6 @@ use log_limiter::LogLimiter;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use scatter_core::message::HelloError;
-use scatter_core::network::RoundTrips;
 use scatter_core::types::{NodeId, Version};
 use scatter_service::http::BusiestUsers;
 use scatter_tls::Stream;
@@ -91,7 +90,7 @@ pub struct TransportConfig {
     pub dialler: Dialler,
     /// Performs incoming TLS handshakes and authorizes clients.
     pub guard: scatter_service::SecurityContext,
-    /// The timeout for connecting to one address of a peer, including the handshake.
+    /// The minimum timeout for each step of connecting to one address of a peer.
     pub connect_timeout: Duration,
     /// The time without an acknowledgement, from TCP or from the peer itself, after which a connection is closed.
     pub dead_after: Duration,
@@ -540,9 +539,9 @@ fn is_routine(refused: &Refused, extension: &Bytes) -> bool {
     refused.reason == RefusedReason::Busy && !extension.is_empty()
 }
 
-/// Returns the time to add to the timeout of a handshake with a peer at this distance.
-fn handshake_time(round_trip: Option<RoundTrip>) -> Duration {
-    RoundTrips::new([], round_trip.map_or(Duration::ZERO, |time| time.smoothed)).handshake_time()
+/// Returns the timeout for connecting to, or shaking hands with, a peer at this distance.
+fn scaled(configured: Duration, round_trip: Option<RoundTrip>) -> Duration {
+    scatter_wire::dial::timeout::scaled(configured, round_trip.map_or(Duration::ZERO, |time| time.smoothed))
 }
 
 /// Returns the rejection for an exceeded connection limit.

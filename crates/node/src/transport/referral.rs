@@ -25,7 +25,7 @@ pub(super) async fn find(inner: &Inner, node: NodeId) {
         peers.choose(&mut *inner.random.borrow_mut())
     };
     let Some((peer, round_trip)) = chosen else { return };
-    let timeout = TIMEOUT + super::handshake_time(Some(round_trip));
+    let timeout = super::scaled(TIMEOUT, Some(round_trip));
     if let Ok(Some(socket)) = tokio::time::timeout(timeout, ask(inner, peer, node)).await {
         inner.sources.borrow_mut().record(node, &name, socket);
     }

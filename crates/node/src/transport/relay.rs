@@ -9,6 +9,7 @@ use scatter_tls::Stream;
 use scatter_wire::{Channel, Refused, RefusedReason, socket};
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::SemaphorePermit;
 
@@ -19,22 +20,24 @@ pub(super) const MAX_RELAYS: usize = 256;
 pub(super) struct Relay<'a> {
     inner: &'a Inner,
     to: SocketAddr,
+    connect_timeout: Duration,
     _permit: SemaphorePermit<'a>,
 }
 
 impl<'a> Relay<'a> {
     /// Accepts a request if this node is connected to `node`. A client can therefore reach only verified peer ports.
     pub(super) fn accept(inner: &'a Inner, node: NodeId) -> Result<Self, Refused> {
-        let to = inner.links.borrow().get(&(node, Channel::Control)).and_then(|link| link.remote_address());
+        let link = inner.links.borrow().get(&(node, Channel::Control)).cloned();
         let unknown = || Refused::new(RefusedReason::OtherNode, format!("this node is not connected to node {node}"));
-        let to = to.ok_or_else(unknown)?;
-        Ok(Self { inner, to, _permit: inner.relays.try_acquire().map_err(|_| busy(MAX_RELAYS))? })
+        let to = link.as_ref().and_then(|link| link.remote_address()).ok_or_else(unknown)?;
+        let connect_timeout = super::scaled(inner.config.connect_timeout, link.and_then(|link| link.round_trip()));
+        Ok(Self { inner, to, connect_timeout, _permit: inner.relays.try_acquire().map_err(|_| busy(MAX_RELAYS))? })
     }
 
     /// Copies bytes until either side closes its connection.
     pub(super) async fn serve(self, client: Stream) -> io::Result<()> {
         let (mut client, config) = (client.into_socket(), &self.inner.config);
-        let mut peer = tokio::time::timeout(config.connect_timeout, TcpStream::connect(self.to)).await??;
+        let mut peer = tokio::time::timeout(self.connect_timeout, TcpStream::connect(self.to)).await??;
         socket::configure(&peer, config.dead_after)?;
         let ((mut from_client, mut to_client), (mut from_peer, mut to_peer)) = (client.split(), peer.split());
         tokio::select! {
