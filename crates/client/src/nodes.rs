@@ -102,6 +102,8 @@ impl Nodes {
     pub(crate) async fn connect_bulk(&self, node: NodeId) -> Result<Connection, NodeError> {
         let main = self.connect(node).await?;
         let Some(address) = self.bulk_address(&main) else { return Ok(main) };
+        // A path that starts to lose large packets breaks only this connection.
+        self.links.schedule(node);
         match self.bulk.connection(&address).await {
             Ok(bulk) if is_same_process(&bulk, &main) => return Ok(bulk),
             Ok(_) => self.bulk.forget(&address),
@@ -119,8 +121,8 @@ impl Nodes {
 
     /// Returns the timeout for one exchange with the farthest of `nodes` that is connected.
     pub(crate) fn timeout(&self, nodes: impl IntoIterator<Item = NodeId>, configured: Duration) -> Duration {
-        let distant = nodes.into_iter().filter_map(|node| self.existing(node)).filter(Connection::is_distant);
-        scaled(configured, distant.map(|connection| connection.round_trip()).max().unwrap_or_default())
+        let distances = nodes.into_iter().filter_map(|node| Some(self.existing(node)?.distance()));
+        scaled(configured, distances.max().unwrap_or_default())
     }
 
     /// Returns how long to wait for [`Self::connect`]. The result grows once an attempt has shown the node's distance.

@@ -18,6 +18,9 @@ const TRANSFER_PAUSE: Duration = Duration::from_millis(500);
 /// The interval at which [`Call::within`] looks for a slow transfer.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The longest time for which transfers extend [`Call::within`]. They may belong to later requests.
+const MAX_TRANSFER_WAIT: Duration = Duration::from_secs(60);
+
 /// From this round trip on, a link can be thin. The nodes of one data centre are closer.
 const DISTANT: Duration = Duration::from_millis(2);
 
@@ -66,8 +69,10 @@ impl Pace {
 
 impl Shared {
     fn round_trip(&self) -> Duration {
-        let smoothed = socket::round_trip(self.stream.socket()).map(|measured| measured.smoothed);
-        self.state.lock().pace.fastest.max(smoothed.unwrap_or_default())
+        // Within a data centre, TCP's average mostly shows delayed acknowledgements, which would slow every failover.
+        let fastest = self.state.lock().pace.fastest;
+        let measured = (fastest >= DISTANT).then(|| socket::round_trip(self.stream.socket())).flatten();
+        measured.map_or(fastest, |measured| measured.smoothed.max(fastest))
     }
 }
 
@@ -79,10 +84,17 @@ impl Connection {
         handle.shared.round_trip()
     }
 
-    /// Returns true if the node is so far away that the link to it can be thin. This makes no system call.
+    /// Returns the shortest round trip to the node. Unlike [`Self::round_trip`], this makes no system call.
+    #[must_use]
+    pub fn distance(&self) -> Duration {
+        let Transport::Remote(handle) = &self.transport else { return Duration::ZERO };
+        handle.shared.state.lock().pace.fastest
+    }
+
+    /// Returns true if the node is so far away that the link to it can be thin.
     #[must_use]
     pub fn is_distant(&self) -> bool {
-        matches!(&self.transport, Transport::Remote(handle) if handle.shared.state.lock().pace.fastest >= DISTANT)
+        self.distance() >= DISTANT
     }
 }
 
@@ -113,7 +125,7 @@ impl Call {
             if let Ok(reply) = tokio::time::timeout(left.min(CHECK_INTERVAL), &mut self).await {
                 return Ok(reply);
             }
-            if self.is_in_transfer(sent) {
+            if sent.elapsed() < MAX_TRANSFER_WAIT && self.is_in_transfer(sent) {
                 quiet_since = Instant::now();
             }
             let limit = self.timeout(configured);

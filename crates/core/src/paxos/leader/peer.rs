@@ -36,7 +36,7 @@ pub(crate) struct Peer {
     /// The time at which the member last acknowledged a new entry of this ballot.
     pub(in crate::paxos) wrote_at: Option<Instant>,
     /// The time at which the member last reported applying a new entry of this ballot.
-    pub(in crate::paxos) applied_at: Option<Instant>,
+    pub(crate) applied_at: Option<Instant>,
     pub(crate) level: FeatureLevel,
     /// The free disk space that the member last reported.
     pub(crate) disk_space: DiskSpace,
