@@ -77,14 +77,7 @@ impl Shared {
 }
 
 impl Connection {
-    /// Returns the current round trip to the node, including the queues on the way. It is zero for a local node.
-    #[must_use]
-    pub fn round_trip(&self) -> Duration {
-        let Transport::Remote(handle) = &self.transport else { return Duration::ZERO };
-        handle.shared.round_trip()
-    }
-
-    /// Returns the shortest round trip to the node. Unlike [`Self::round_trip`], this makes no system call.
+    /// Returns the shortest round trip to the node. It is zero for a local node.
     #[must_use]
     pub fn distance(&self) -> Duration {
         let Transport::Remote(handle) = &self.transport else { return Duration::ZERO };
