@@ -17,6 +17,7 @@
 //! # }
 //! ```
 
+mod distance;
 mod reads;
 mod waits;
 
@@ -50,8 +51,12 @@ pub enum RangeError {
     /// The range spans too many groups.
     #[error("the range is too large for a snapshot, which may span {MAX_GROUPS} groups; read a smaller range")]
     TooManyGroups,
-    /// Until the timeout, a transaction kept a key locked, or the range kept changing and could not be paused.
-    #[error("writes or transactions prevented a snapshot until the timeout; retry, or read the range without one")]
+    /// Until the timeout, a transaction kept a key locked, or the range kept changing and could not be paused. A client
+    /// that is far from the nodes never pauses a range.
+    #[error(
+        "writes or transactions prevented a snapshot until the timeout; retry, read the range without one, or use a \
+         gateway near the nodes, because a distant reader cannot pause writes"
+    )]
     Contended,
     /// The cluster has nodes of a release without snapshots.
     #[error("snapshots are unavailable until all nodes run a release that supports them")]

@@ -4,6 +4,7 @@
 //! running read, because it can miss a write that was acknowledged before they arrived. They join it only
 //! when it begins a mark, because its result is then from a later moment.
 
+use super::distance::Distance;
 use super::{MAX_SNAPSHOT_BYTES, RangeError, Snapshot, TIMED_OUT};
 use crate::client::Client;
 use crate::error::Reason;
@@ -162,7 +163,11 @@ async fn run(
     let (shared, mut demand, mut calls) = (&client.shared, Demand::READ, FuturesUnordered::new());
     let reserve = |bytes| shared.range_reads.memory.try_acquire_many(bytes as u32).map_err(|_| shared.shed_range());
     let (mut memory, mut was_marking, mut last_mark) = (reserve(0)?, false, None);
+    let mut distance = Distance::default();
     loop {
+        if read.is_marking() && !was_marking && !distance.allows_pause(shared, &callers.subject.0, deadline).await {
+            read.skip_mark();
+        }
         if read.is_marking() && !was_marking {
             if let Some(began) = last_mark {
                 await_window(began).await;
@@ -173,16 +178,20 @@ async fn run(
         was_marking = read.is_marking();
         for RangeCall { token, request } in read.take_calls() {
             calls.push(async move {
-                let reply = match request {
-                    RangeRequest::Poll(poll, delay) => send_poll(client, poll, delay, demand, deadline).await,
-                    RangeRequest::Command(command) => send_command(client, &command, deadline).await,
+                let begun = Instant::now();
+                let (reply, delay) = match request {
+                    RangeRequest::Poll(poll, delay) => (send_poll(client, poll, delay, demand, deadline).await, delay),
+                    RangeRequest::Command(command) => (send_command(client, &command, deadline).await, Duration::ZERO),
                 };
-                (token, reply)
+                (token, reply, begun.elapsed().saturating_sub(delay))
             });
         }
         // A read that has begun goes before new ones, because shedding it would waste its earlier polls.
         demand.priority = Priority::High;
-        let (token, reply) = calls.next().await.expect("an unfinished read has a call in flight");
+        let (token, reply, took) = calls.next().await.expect("an unfinished read has a call in flight");
+        if matches!(reply, Ok(RangeReply::Polled(_))) {
+            distance.on_poll(took);
+        }
         match read.on_reply(token, reply?) {
             Ok(None) => _ = is_contended.fetch_or(read.is_contended(), Ordering::Relaxed),
             Ok(Some(snapshot)) => {

@@ -12,8 +12,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// How long the shared watch outlives its last waiter, which usually returns after one snapshot.
+/// The shared watch outlives its last waiter by this time, plus [`SNAPSHOT_ROUND_TRIPS`] times the duration of its first
+/// check. A waiter usually returns after one snapshot.
 const LINGER: Duration = Duration::from_millis(100);
+const SNAPSHOT_ROUND_TRIPS: u32 = 5;
+
+/// The limit of that time, in case an outage has prolonged the check.
+const MAX_LINGER: Duration = Duration::from_secs(5);
 
 /// The ranges on which a client waits.
 #[derive(Default, Debug)]
@@ -80,24 +85,28 @@ impl AwaitedRange {
         }
         let (check, start) = self.update(false, |waits| waits.begin_check(waiter));
         let mut driver = Driver::new(&self.shared, &self.spec, start, Role::Private, false);
+        let begun = Instant::now();
         loop {
             let event = driver.next().await?;
             match self.update(false, |waits| waits.on_check_event(check, &event)) {
                 CheckStep::Continue => continue,
                 CheckStep::Done => {}
-                CheckStep::Share(start) => drop(tokio::spawn(Arc::clone(self).follow(start))),
+                CheckStep::Share(start) => {
+                    let linger = (LINGER + begun.elapsed() * SNAPSHOT_ROUND_TRIPS).min(MAX_LINGER);
+                    tokio::spawn(Arc::clone(self).follow(start, linger));
+                }
             }
             return Ok(());
         }
     }
 
     /// Runs the shared watch. After an error, the waiters get that error from their own checks.
-    async fn follow(self: Arc<Self>, start: Start) {
+    async fn follow(self: Arc<Self>, start: Start, linger: Duration) {
         let mut driver = Driver::new(&self.shared, &self.spec, start, Role::Feed, true);
         let mut abandoned = std::pin::pin!(async {
             while !self.waits.is_closed() {
                 self.waits.closed().await;
-                tokio::time::sleep(LINGER).await;
+                tokio::time::sleep(linger).await;
             }
         });
         loop {

@@ -7,7 +7,7 @@ use scatter_client::{Client, ClientConfig, Key};
 use scatter_core::applier::Applier;
 use scatter_core::codec::{Decode as _, Encode};
 use scatter_core::command::{Command, CommandOutcome};
-use scatter_core::cut::CutOutcome;
+use scatter_core::cut::{CutAction, CutOutcome};
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{Configuration, Descriptor, GroupState, Limits, Member, Role};
@@ -69,7 +69,7 @@ impl Node {
         let members = vec![Member { node: NODE, incarnation, role: Role::Voter, address: String::new() }];
         let configuration = Configuration { version: ConfigurationVersion(1), members };
         let mut state = Box::new(GroupState::genesis(CLUSTER, group, configuration, LogTime(1_000_000)));
-        state.feature_level = FeatureLevel::SESSIONS;
+        state.feature_level = FeatureLevel::INTEGRITY;
         let mut applier = Applier::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, idle).unwrap();
         let replica = ReplicaName { group, node: NODE, incarnation };
         applier.execute(&ApplierTask::Create { replica, state }, now).unwrap();
@@ -101,8 +101,17 @@ impl Node {
     }
 
     pub(crate) async fn new_client(self: &Arc<Self>) -> Client {
+        self.client_through(self.clone()).await
+    }
+
+    /// Returns a client whose requests take `round_trip_ms`, plus `commit_ms` if they would need a quorum.
+    pub(crate) async fn distant_client(self: &Arc<Self>, round_trip_ms: u64, commit_ms: u64) -> Client {
+        self.client_through(Arc::new(Distant { node: self.clone(), round_trip_ms, commit_ms })).await
+    }
+
+    async fn client_through(&self, node: Arc<dyn LocalNode>) -> Client {
         let client = Client::start(ClientConfig { seeds: vec![self.seed.clone()], ..ClientConfig::default() }).unwrap();
-        client.register_local(self.clone());
+        client.register_local(node);
         client.describe(NODE).await.unwrap();
         client
     }
@@ -171,6 +180,31 @@ impl LocalNode for Node {
     }
 }
 
+#[derive(Debug)]
+struct Distant {
+    node: Arc<Node>,
+    round_trip_ms: u64,
+    commit_ms: u64,
+}
+
+impl LocalNode for Distant {
+    fn identity(&self) -> &Identity {
+        &self.node.identity
+    }
+
+    fn serve(&self, body: ClientBody, timeout_ms: u32, reply: LocalReply) {
+        let needs_quorum = match &body {
+            ClientBody::Watch { poll } => poll.confirm,
+            other => matches!(other, ClientBody::Cut { .. }),
+        };
+        let (node, delay_ms) = (self.node.clone(), self.round_trip_ms + u64::from(needs_quorum) * self.commit_ms);
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            node.serve(body, timeout_ms, reply);
+        });
+    }
+}
+
 impl State {
     fn now(&self) -> Instant {
         Instant(nanos(self.begun.elapsed()))
@@ -219,6 +253,12 @@ impl State {
             }
             ClientBody::Leave { waiter } => return self.waits.leave(waiter, now),
             ClientBody::Watch { poll } => return self.watches.poll(&mut self.applier, group, *poll, reply, now),
+            ClientBody::Cut { command } if matches!(command.action, CutAction::RaiseRevision { .. }) => {
+                match self.append(group, EntryKind::Commands, &vec![command.to_bytes()]).remove(0) {
+                    CommandOutcome::Cut(outcome) => ReplyBody::Cut { outcome },
+                    other => panic!("unexpected outcome: {other:?}"),
+                }
+            }
             ClientBody::Cut { .. } => ReplyBody::Cut { outcome: Box::new(CutOutcome::Unsupported) },
             ClientBody::Subscribe { .. } => ReplyBody::Left,
             ClientBody::Sessions { list } => ReplyBody::Sessions {
@@ -302,6 +342,7 @@ fn position(body: &ClientBody) -> Position {
         ClientBody::Txn { .. } => txn_command(body).unwrap().routing_key().unwrap().position(),
         ClientBody::Wait { ask } => ask.key.position(),
         ClientBody::Watch { poll } => poll.position(),
+        ClientBody::Cut { command } => command.at.clone(),
         ClientBody::Sessions { list } => list.from.clone(),
         _ => Position::first(),
     }

@@ -160,3 +160,60 @@ async fn caller_joins_a_running_read_only_before_its_mark() {
     let (first, before, after, ()) = tokio::join!(read(0), read(3), read(500), heal);
     assert!(std::sync::Arc::ptr_eq(&first, &before) && !std::sync::Arc::ptr_eq(&first, &after));
 }
+
+/// Takes a snapshot of two groups with the default timeout, while the `busy` keys are written every 5 ms. Returns the
+/// number of its rows, and the number of its `Pause` commands.
+async fn read_from_afar(round_trip_ms: u64, commit_ms: u64, busy: &[&str]) -> (Result<usize, RangeError>, usize) {
+    let (node, writer) = start().await;
+    node.split(key("k/1").position());
+    for name in ["k/0", "k/1", "k/1"] {
+        put(&writer, name, "a").await;
+    }
+    let (reader, scan) = (node.distant_client(round_trip_ms, commit_ms).await, prefix());
+    let write = async {
+        loop {
+            futures::future::join_all(busy.iter().map(|name| put(&writer, name, "b"))).await;
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let result = tokio::select! {
+        result = reader.snapshot(&scan, false, None) => result.map(|snapshot| snapshot.rows.len()),
+        never = write => never,
+    };
+    let is_pause = |action: &CutAction| matches!(action, CutAction::Pause { .. });
+    (result, node.take_count(|body| matches!(body, ClientBody::Cut { command } if is_pause(&command.action))))
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_pauses_writes_only_if_its_round_trip_is_about_as_short_as_a_commit() {
+    for (round_trip_ms, commit_ms) in [(20, 1), (40, 5), (300, 1), (300, 100)] {
+        let (result, pauses) = read_from_afar(round_trip_ms, commit_ms, &["k/0", "k/1"]).await;
+        assert_eq!((result, pauses), (Err(RangeError::Contended), 0), "{round_trip_ms} ms away");
+    }
+    assert!(RangeError::Contended.to_string().contains("use a gateway near the nodes"));
+    for (round_trip_ms, commit_ms) in [(5, 1), (1, 100), (100, 100)] {
+        let (_, pauses) = read_from_afar(round_trip_ms, commit_ms, &["k/0", "k/1"]).await;
+        assert_eq!(pauses, 2, "{round_trip_ms} ms away");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_reader_needs_no_pause_if_at_most_one_group_is_busy() {
+    for (commit_ms, busy) in [(1, &[][..]), (300, &[]), (1, &["k/0"]), (1, &["k/1"])] {
+        assert_eq!(read_from_afar(300, commit_ms, busy).await, (Ok(2), 0), "{busy:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_watch_outlives_the_snapshot_of_a_distant_waiter() {
+    let ((node, _), scan) = (start().await, prefix());
+    let reader = node.distant_client(300, 1).await;
+    let index = reader.range_index(&scan, None).await.unwrap();
+    let mut subscriptions = Vec::new();
+    for _ in 0..2 {
+        assert_eq!(reader.range_changed(&scan, index, Duration::from_secs(2)).await, Ok(false));
+        reader.snapshot(&scan, false, None).await.unwrap();
+        subscriptions.push(node.take_count(|body| matches!(body, ClientBody::Subscribe { .. })));
+    }
+    assert_eq!(subscriptions, [2, 1], "each wait has a check, and only the first starts a shared watch");
+}

@@ -84,6 +84,8 @@ struct Stripe {
     through: Version,
     /// The oldest exclusive intent at the last listing or check.
     intent: Option<Version>,
+    /// True if the stripe takes part in the check that follows the last failed round, unless a mark replaces it.
+    needs_check: bool,
     round: Round,
 }
 
@@ -168,6 +170,13 @@ impl RangeRead {
     #[must_use]
     pub const fn is_marking(&self) -> bool {
         matches!(self.phase, Phase::Marking(_))
+    }
+
+    /// Repeats the check in place of the mark that is about to begin. Call this before its requests are taken.
+    pub fn skip_mark(&mut self) {
+        debug_assert!(self.is_marking() && self.in_flight == 0);
+        self.calls.clear();
+        self.begin_round(Phase::Checking, |it| it.needs_check);
     }
 
     /// Removes and returns the requests to send.
@@ -281,12 +290,13 @@ impl RangeRead {
     /// Continues after a failed round, in which `changed` stripes had changes.
     fn retry(&mut self, changed: usize, needs_check: impl Fn(&Stripe) -> bool) {
         self.failed_rounds += 1;
+        self.stripes.iter_mut().for_each(|stripe| stripe.needs_check = needs_check(stripe));
         match self.reader.filter(|_| changed > 1 || self.failed_rounds >= MAX_OPTIMISTIC_ROUNDS) {
             Some(reader) => {
                 let starts = self.stripes.iter().map(|stripe| stripe.from.clone()).collect();
                 self.phase = Phase::Marking(Box::new(Mark::new(reader, self.spec.scan().clone(), starts, self.index)));
             }
-            None => self.begin_round(Phase::Checking, needs_check),
+            None => self.begin_round(Phase::Checking, |it| it.needs_check),
         }
     }
 
