@@ -150,7 +150,7 @@ pub struct LogSettings {
     /// The number of free files kept for reuse. Additional free files are deleted.
     pub spare_files: usize,
     /// An old segment's live entries are copied to the end of the log once they occupy at most this percentage of
-    /// `segment_bytes`. This rewrite lets the segment be freed.
+    /// `segment_bytes`, and at most half of its own file. This rewrite lets the segment be freed.
     pub rewrite_percent: u64,
     /// The number of newer segments that must be closed before an old segment's live entries can be copied to the end
     /// of the log. A segment that is shorter than `segment_bytes` needs proportionally more.

@@ -130,9 +130,9 @@ impl Pool {
     pub(super) fn take(&mut self, bytes: u64, access: ReserveAccess) -> Result<Arc<SegmentFile>, LogError> {
         self.last_take = Some((Instant::now(), self.last_take.map_or(Duration::ZERO, |(at, _)| at.elapsed())));
         self.release_unpinned();
+        // All writes of the node wait here, and filling a whole segment can take a second.
+        let enough = bytes.max(self.settings.first_segment_bytes).max(self.reserve_bytes);
         if !self.free.iter().any(|file| file.capacity >= bytes) {
-            // All writes of the node wait here, and filling a whole segment can take a second.
-            let enough = bytes.max(self.settings.first_segment_bytes).max(self.reserve_bytes);
             self.preallocation.iter().for_each(|preallocation| preallocation.settle_for(enough));
             self.finish_preallocation();
         }
@@ -142,7 +142,7 @@ impl Pool {
         }
         if self.may_allocate() {
             // A nearly full disk may still have space for a small file.
-            for capacity in [self.next_bytes.max(bytes), self.settings.first_segment_bytes.max(bytes)] {
+            for capacity in [self.next_bytes.max(bytes).min(enough), self.settings.first_segment_bytes.max(bytes)] {
                 match self.directory.create_segment(capacity) {
                     Ok(file) => {
                         self.on_allocated(&file);

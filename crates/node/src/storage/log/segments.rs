@@ -415,6 +415,7 @@ impl SegmentLog {
             let min_age = u64::from(rewrite_after) * (segment_bytes / segment.file.capacity.max(1)).max(1);
             if u64::from(self.last_id - id) > min_age
                 && segment.live_bytes.saturating_mul(100) <= segment_bytes.saturating_mul(rewrite_percent)
+                && segment.live_bytes <= segment.file.capacity / 2
             {
                 let runs = state.runs_in(*id).into_iter();
                 self.rewrites.extend(runs.map(|(group, run)| Rewrite { group, run }));

@@ -152,6 +152,37 @@ fn rewrites_and_replays_read_many_entries_at_once() {
     assert!(reads < 50, "{reads} reads");
 }
 
+/// Fills twelve segments with live entries. No file is preallocated, as if a burst had outrun the preallocation.
+fn log_after_burst(path: &Path) -> SegmentLog {
+    let (mut log, _) = open(path);
+    log.append(&[create(1, 1, 0)]).unwrap();
+    for slot in 1.. {
+        log.append(&[accept(1, 1, slot, 1, 200)]).unwrap();
+        if log.last_id > 12 {
+            break;
+        }
+    }
+    log.sync().unwrap();
+    log
+}
+
+#[test]
+fn append_never_waits_for_a_file_of_the_full_size() {
+    let directory = scratch();
+    let log = log_after_burst(directory.path());
+    let largest = log.state.lock().segments.values().map(|segment| segment.file.capacity).max();
+    assert_eq!(largest, Some(small().first_segment_bytes));
+}
+
+#[test]
+fn short_segments_are_not_copied_while_most_of_them_is_live() {
+    let directory = scratch();
+    let mut log = log_after_burst(directory.path());
+    let before = log.sequence;
+    log.maintain().unwrap();
+    assert_eq!(log.sequence, before);
+}
+
 #[test]
 fn group_with_long_log_pins_only_its_own_segments() {
     let directory = scratch();
