@@ -6,7 +6,8 @@
 //!
 //! Compactions run at low priority, so a writer that never pauses starves them. RocksDB would then abruptly limit
 //! writes to a fixed rate. Instead, the writer pauses for a fraction of its working time, and that fraction grows with
-//! the number of level 0 files.
+//! the number of level 0 files. Large values take little time to write but as long as others to compact, so the working
+//! time has a minimum per byte. They would otherwise fill level 0, and all writes would wait for a whole compaction.
 
 use super::{Inner, MAX_MEMTABLES, RocksStore};
 use rocksdb::statistics::Ticker;
@@ -28,6 +29,8 @@ const PAUSE_FILES: (u64, u64) = (18, 8);
 /// working time. That time is capped at `MAX_WORK`, because a writer that took longer was mostly waiting.
 const MIN_WORK: Duration = Duration::from_millis(2);
 const MAX_WORK: Duration = Duration::from_millis(50);
+/// Each byte written counts as at least this much working time, which is about what compacting it takes.
+const NANOS_PER_BYTE: u64 = 8;
 /// If a writer waits for a compaction and none runs for this long, RocksDB is assumed to have skipped that compaction
 /// for lack of disk space.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,6 +50,20 @@ pub(super) struct WriteThrottle {
     failed_compactions: u64,
     /// The time that the writer has spent working since `pause_after` last decided whether to pause.
     worked: Duration,
+    /// The bytes written in that time.
+    written: u64,
+}
+
+impl WriteThrottle {
+    /// Adds `work` to the working time, and takes that time once it has reached [`MIN_WORK`].
+    fn take_work(&mut self, work: Duration) -> Option<Duration> {
+        self.worked += work;
+        let worked = self.worked.max(Duration::from_nanos(self.written.saturating_mul(NANOS_PER_BYTE)));
+        (worked >= MIN_WORK).then(|| {
+            (self.worked, self.written) = (Duration::ZERO, 0);
+            worked
+        })
+    }
 }
 
 /// The background work that writes are waiting for.
@@ -68,6 +85,7 @@ impl RocksStore {
         let inner = &self.inner;
         let mut throttle = inner.throttle.lock();
         throttle.unseen_bytes += bytes;
+        throttle.written += bytes as u64;
         if (throttle.unseen_bytes as u64) < inner.shape().memtable_bytes / 8 && !inner.background.is_flush_due() {
             return Ok(());
         }
@@ -111,14 +129,7 @@ impl RocksStore {
     /// Adds `work` to the writer's working time, and pauses if lagging compactions need the CPU and disk.
     pub fn pause_after(&self, work: Duration) {
         let inner = &self.inner;
-        let worked = {
-            let mut throttle = inner.throttle.lock();
-            throttle.worked += work;
-            if throttle.worked < MIN_WORK {
-                return;
-            }
-            std::mem::take(&mut throttle.worked)
-        };
+        let Some(worked) = inner.throttle.lock().take_work(work) else { return };
         let pause = pause_for(worked, inner.int_property(LEVEL0_FILES));
         if !pause.is_zero() && inner.int_property(COMPACTING) > 0 {
             inner.hold(pause);
@@ -165,5 +176,15 @@ mod tests {
         let millis = |worked, files| pause_for(Duration::from_millis(worked), files).as_millis();
         assert_eq!([0, 18, 19, 26, 34, 500].map(|files| millis(8, files)), [0, 0, 1, 8, 16, 18]);
         assert_eq!(millis(60_000, 26), 50);
+    }
+
+    #[test]
+    fn large_values_count_by_their_size_and_small_ones_by_their_time() {
+        let mut throttle = WriteThrottle::default();
+        let millis = [(1 << 20, 1), (100, 1), (100, 1), (1 << 20, 20)].map(|(bytes, work)| {
+            throttle.written += bytes;
+            throttle.take_work(Duration::from_millis(work)).map(|worked| worked.as_millis())
+        });
+        assert_eq!(millis, [Some(8), None, Some(2), Some(20)]);
     }
 }
