@@ -2,12 +2,16 @@
 //!
 //! A request that finds room starts on the calling thread. Otherwise it waits, and [`dispatch`] starts or refuses it on
 //! the consensus thread. The large requests of jobs pass a controller of their own before that of their resource. It
-//! slows them down while small requests are delayed, but refuses none.
+//! slows them down while small requests are delayed, but refuses none. So do other large writes, but only while a small
+//! request of another user is delayed, and without the pauses of a job.
 
 use crate::events::Waiter;
 use crate::service::NodeService;
 use parking_lot::Mutex;
-use scatter_core::admission::{Controller, Demand, Priority, Request, Resource, Statistics, Ticket, WindowLimits};
+use scatter_core::admission::{
+    Controller, Demand, Priority, Request, Resource, SMALL_COST, Statistics, Ticket, WindowLimits, YIELD_FOR,
+};
+use scatter_core::time;
 use scatter_core::types::GroupId;
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
@@ -16,8 +20,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// The names of the queues. The first three follow the order of `Resource`.
-const QUEUES: [&str; 4] = ["writes", "reads", "scans", "bulk"];
+const QUEUES: [&str; 5] = ["writes", "reads", "scans", "bulk", "large"];
+
+/// The queues in which requests yield: those of jobs, and other large writes.
 const BULK: usize = 3;
+const LARGE: usize = 4;
 
 /// The delay that a refusal suggests. A delay also tells the client that the node sheds load, so it does not retry.
 const RETRY_AFTER_MS: u32 = 100;
@@ -48,13 +55,32 @@ struct Queue {
 /// The queues and windows of a node.
 pub struct Admission {
     queues: [Queue; QUEUES.len()],
+    delayed: Mutex<DelayedFlows>,
     wake: Notify,
+}
+
+/// The last two flows whose small requests were delayed, each with the time until which others yield to it. One of
+/// them differs from any given flow.
+#[derive(Default)]
+struct DelayedFlows([(u64, time::Instant); 2]);
+
+impl DelayedFlows {
+    fn record(&mut self, flow: u64, now: time::Instant) {
+        let [latest, earlier] = self.0;
+        self.0 = [(flow, now.after(YIELD_FOR)), if latest.0 == flow { earlier } else { latest }];
+    }
+
+    fn has_other_than(&self, flow: u64, now: time::Instant) -> bool {
+        self.0.iter().any(|(other, until)| *other != flow && now < *until)
+    }
 }
 
 /// A request's place in a window. Dropping the permit frees that place.
 pub struct Permit {
     admission: Arc<Admission>,
     queue: usize,
+    /// `None` for a read that its own task serves.
+    flow: Option<u64>,
     ticket: Option<Ticket>,
 }
 
@@ -78,6 +104,9 @@ impl Permit {
         // The duration of a scan page depends on its size, so it does not reveal a delay.
         if is_delayed && self.queue < Resource::Scans as usize {
             queues[BULK].controller.lock().yield_to_others(now);
+            if let Some(flow) = self.flow {
+                self.admission.delayed.lock().record(flow, now);
+            }
         }
     }
 }
@@ -93,10 +122,10 @@ impl Admission {
     #[must_use]
     pub fn new(queue_bytes: usize) -> Arc<Self> {
         let queues = std::array::from_fn(|index| {
-            let limits = if index == BULK { WindowLimits::BULK } else { WindowLimits::STANDARD };
+            let limits = if index >= BULK { WindowLimits::BULK } else { WindowLimits::STANDARD };
             Queue { controller: Controller::new(limits, queue_bytes).into(), refused: 0.into() }
         });
-        Arc::new(Self { queues, wake: Notify::new() })
+        Arc::new(Self { queues, delayed: Mutex::default(), wake: Notify::new() })
     }
 
     /// Returns the name of each queue, and the number of requests that it has refused.
@@ -109,7 +138,7 @@ impl Admission {
         QUEUES.into_iter().zip(self.queues.iter().map(|queue| queue.controller.lock().statistics()))
     }
 
-    /// Returns the total time in which requests have waited for each resource. Bulk requests wait by design.
+    /// Returns the total time in which requests have waited for each resource. Yielding requests wait by design.
     pub(crate) fn time_full(&self) -> [Duration; BULK] {
         std::array::from_fn(|index| self.queues[index].controller.lock().time_full(crate::clock::instant()))
     }
@@ -123,7 +152,19 @@ impl Admission {
     pub(crate) fn try_admit_read(self: &Arc<Self>, group: GroupId, timeout: Duration) -> Option<Permit> {
         let (queue, request) = (Resource::Reads as usize, Request { sender: 0, group, demand: Demand::READ, timeout });
         let ticket = self.queues[queue].controller.lock().try_start(crate::clock::instant(), request)?;
-        Some(Permit { admission: self.clone(), queue, ticket: Some(ticket) })
+        Some(Permit { admission: self.clone(), queue, flow: None, ticket: Some(ticket) })
+    }
+
+    /// Returns the queue in which a request yields before it enters that of its resource.
+    fn yielding_queue(&self, demand: Demand, origin: &Origin, now: time::Instant) -> Option<usize> {
+        match (demand.priority, demand.resource) {
+            // The only scan pages with bulk priority are those of backups.
+            (Priority::Bulk, resource) if origin.is_job || resource == Resource::Scans => Some(BULK),
+            (Priority::Normal | Priority::Bulk, Resource::Writes) if demand.cost >= SMALL_COST => {
+                self.delayed.lock().has_other_than(origin.flow, now).then_some(LARGE)
+            }
+            _ => None,
+        }
     }
 
     fn refuse(&self, queue: usize, waiter: Waiter) {
@@ -132,8 +173,9 @@ impl Admission {
         waiter.answer(ReplyBody::Refused { refusal, retry_after_ms: RETRY_AFTER_MS, descriptors, stamp });
     }
 
-    fn admitted(self: &Arc<Self>, queue: usize, ticket: Ticket, waiter: Waiter) -> Waiter {
-        Waiter::Admitted(Box::new((Permit { admission: self.clone(), queue, ticket: Some(ticket) }, waiter)))
+    fn admitted(self: &Arc<Self>, queue: usize, ticket: Ticket, mut waiter: Waiter) -> Waiter {
+        let flow = Some(waiter.origin().flow);
+        Waiter::Admitted(Box::new((Permit { admission: self.clone(), queue, flow, ticket: Some(ticket) }, waiter)))
     }
 }
 
@@ -147,14 +189,12 @@ impl NodeService {
         work: impl FnOnce(&Self, Waiter) + Send + 'static,
     ) {
         let queue = demand.resource as usize;
-        // The only scan pages with bulk priority are those of backups.
-        let is_job = waiter.origin().is_job || demand.resource == Resource::Scans;
-        match demand.priority {
-            Priority::Urgent => work(self, waiter),
-            Priority::Bulk if is_job => self.pass(BULK, group, demand, waiter, move |service, waiter| {
+        match self.serving().admission.yielding_queue(demand, waiter.origin(), crate::clock::instant()) {
+            Some(first) => self.pass(first, group, demand, waiter, move |service, waiter| {
                 service.pass(queue, group, demand, waiter, work)
             }),
-            Priority::High | Priority::Normal | Priority::Bulk => self.pass(queue, group, demand, waiter, work),
+            None if demand.priority == Priority::Urgent => work(self, waiter),
+            None => self.pass(queue, group, demand, waiter, work),
         }
     }
 
@@ -186,9 +226,9 @@ impl NodeService {
         }
     }
 
-    /// Handles a request that cannot wait in `queue` any longer. A job stops yielding, and goes on to its resource.
+    /// Handles a request that cannot wait in `queue` any longer. One that yields goes on to its resource.
     fn turn_away(&self, queue: usize, (waiter, work): (Waiter, Work)) {
-        if queue == BULK { work(self, waiter) } else { self.serving().admission.refuse(queue, waiter) }
+        if queue >= BULK { work(self, waiter) } else { self.serving().admission.refuse(queue, waiter) }
     }
 }
 
@@ -214,5 +254,31 @@ pub async fn dispatch(service: NodeService) {
             Some(Duration::ZERO) => tokio::task::yield_now().await,
             Some(wait) => drop(tokio::time::timeout(wait, admission.wake.notified()).await),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn origin(flow: u64, is_job: bool) -> Origin {
+        Origin { flow, is_job, deadline: Instant::now(), rounds: 1 }
+    }
+
+    #[test]
+    fn large_write_yields_only_while_another_user_is_delayed() {
+        let (admission, now) = (Admission::new(1 << 20), time::Instant(1));
+        let queue = |demand, flow, at| admission.yielding_queue(demand, &origin(flow, false), at);
+        let [small, medium, large] = [1 << 10, 64 << 10, 1 << 20].map(Demand::of_bytes);
+        assert_eq!(queue(large, 1, now), None);
+        admission.delayed.lock().record(1, now);
+        assert_eq!([1, 2].map(|flow| queue(large, flow, now)), [None, Some(LARGE)]);
+        // A user's own delays do not hide those of another.
+        [2, 1, 1].into_iter().for_each(|flow| admission.delayed.lock().record(flow, now));
+        let commit = Demand { priority: Priority::High, ..large };
+        let queues = [small, medium, large, commit].map(|demand| queue(demand, 1, now));
+        assert_eq!(queues, [None, Some(LARGE), Some(LARGE), None]);
+        assert_eq!(queue(large, 1, now.after(YIELD_FOR)), None);
+        assert_eq!(admission.yielding_queue(large, &origin(1, true), now.after(YIELD_FOR)), Some(BULK));
     }
 }

@@ -11,13 +11,13 @@
 //! wait in the fair queue instead, where they can still be reordered or refused. Each item leaves the [`Controller`]
 //! exactly once, as started or as refused, so a refused write is never proposed.
 //!
-//! The controller for jobs ([`WindowLimits::BULK`]) only delays. Its caller passes a request on to the controller of
-//! the request's resource, whether it has started or was turned away.
+//! A controller for yielding requests ([`WindowLimits::BULK`]) only delays. Its caller passes a request on to the
+//! controller of the request's resource, whether it has started or was turned away.
 
 mod window;
 
 pub use scatter_protocol::admission::*;
-pub use window::{Ticket, WindowLimits};
+pub use window::{SMALL_COST, Ticket, WindowLimits, YIELD_FOR};
 
 use crate::time::Instant;
 use crate::types::GroupId;
@@ -27,7 +27,7 @@ use window::Window;
 /// The memory that a waiting request needs apart from its keys and values.
 const REQUEST_BYTES: usize = 512;
 
-/// A job's request yields for at most this fraction of its timeout.
+/// A request yields for at most this fraction of its timeout.
 const YIELD_DIVISOR: u32 = 3;
 
 /// A request that asks for admission.

@@ -25,7 +25,7 @@ const MIN_ROUND_COST: u64 = 64;
 const STALL: Duration = Duration::from_millis(100);
 
 /// A request is small below this cost. The last batch of a bulk job's page is usually larger.
-const SMALL_COST: u32 = 16;
+pub const SMALL_COST: u32 = 16;
 
 /// A small request counts as delayed if it exceeds one and a half times the base latency by this much.
 const NOTICEABLE_DELAY: Duration = Duration::from_millis(4);
@@ -33,8 +33,10 @@ const NOTICEABLE_DELAY: Duration = Duration::from_millis(4);
 /// This many of the last 32 small requests must be delayed, so that a rare slow fsync does not count.
 const MIN_DELAYED: u32 = 2;
 
-/// A window yields for this long. Meanwhile its requests start this many times their duration apart.
-const YIELD_FOR: Duration = Duration::from_secs(1);
+/// Large requests yield for this long after a small one was delayed.
+pub const YIELD_FOR: Duration = Duration::from_secs(1);
+
+/// While a window yields, its requests start this many times their duration apart.
 const YIELD_SPACING: u32 = 4;
 
 /// That duration is the base latency, or the last latency up to this limit. The pauses thus grow at once when a flush
@@ -53,7 +55,7 @@ pub struct WindowLimits {
     pub initial: u32,
     /// The queueing delay that the window aims for.
     pub delay: Duration,
-    /// True if the window serves only the large requests of jobs.
+    /// True if the window serves only large requests that yield to small ones.
     pub is_bulk: bool,
 }
 
@@ -61,7 +63,7 @@ impl WindowLimits {
     /// The limits for reads, writes and scans. The delay permits large batches, even under a CPU quota.
     pub const STANDARD: Self = Self { min: 8, initial: 2048, delay: Duration::from_millis(100), is_bulk: false };
 
-    /// The limits that jobs pass first. The delay keeps the bottleneck busy, but costs other requests little.
+    /// The limits that yielding requests pass first. The delay keeps the bottleneck busy, but costs others little.
     pub const BULK: Self = Self { min: 1, initial: 1, delay: Duration::from_millis(5), is_bulk: true };
 }
 

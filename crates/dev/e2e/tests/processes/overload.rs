@@ -149,6 +149,33 @@ fn only_declared_jobs_pass_the_bulk_window() {
 }
 
 #[test]
+fn large_writes_yield_to_another_user_but_not_to_their_own() {
+    let mut cluster = Cluster::prepare(1, &NO_POLICIES);
+    let (disks, gateway) = (cluster.slow_disks(), cluster.prepare_gateway().http);
+    cluster.start_all();
+    // The gateway's connection and the node's own port are different users.
+    let (node, value) = (cluster.nodes[0].http, random_bytes(0, 130 << 10));
+    for _ in 0..32 {
+        put_with_retries(gateway, "small", b"value");
+    }
+    disks[0].delay_fsyncs(Duration::from_millis(50)).unwrap();
+    let yields_to = |light| {
+        let send = |server, body: &[u8]| {
+            Request::new("PUT", "/v1/kv/small").with_headers(&["Request-Timeout: 30s"]).with_body(body).send(server)
+        };
+        for (server, body) in [(light, &b"value"[..]), (gateway, &value)] {
+            for pending in [(); 16].map(|()| send(server, body)) {
+                assert_eq!(pending.unwrap().reply().unwrap().status, 200);
+            }
+        }
+        queue_total(&cluster, "delayed", "large") > 0
+    };
+    assert!(!yields_to(gateway), "a user has yielded to itself");
+    wait::until_true("a large write yields", || yields_to(node));
+    assert_eq!(queue_total(&cluster, "shed", "large"), 0, "yielding refuses nothing");
+}
+
+#[test]
 fn scatterctl_deletes_a_page_in_one_transaction() {
     let mut cluster = Cluster::prepare(1, &NO_POLICIES);
     cluster.start_nodes();
