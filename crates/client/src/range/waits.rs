@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// The shared watch outlives its last waiter by this time, plus [`SNAPSHOT_ROUND_TRIPS`] times the duration of its first
-/// check. A waiter usually returns after one snapshot.
+/// The shared watch outlives its last waiter by this time, plus [`SNAPSHOT_ROUND_TRIPS`] times the duration of its
+/// first check. A waiter usually returns after one snapshot.
 const LINGER: Duration = Duration::from_millis(100);
 const SNAPSHOT_ROUND_TRIPS: u32 = 5;
 
