@@ -160,7 +160,10 @@ impl Admission {
         match (demand.priority, demand.resource) {
             // The only scan pages with bulk priority are those of backups.
             (Priority::Bulk, resource) if origin.is_job || resource == Resource::Scans => Some(BULK),
-            (Priority::Normal | Priority::Bulk, Resource::Writes) if demand.cost >= SMALL_COST => {
+            // The other parts of a transaction hold their locks while one part waits.
+            (Priority::Normal | Priority::Bulk, Resource::Writes)
+                if demand.cost >= SMALL_COST && origin.rounds == 1 =>
+            {
                 self.delayed.lock().has_other_than(origin.flow, now).then_some(LARGE)
             }
             _ => None,

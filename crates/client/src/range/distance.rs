@@ -4,14 +4,15 @@
 //! a commit, the pause at most triples the latency of a write. Load only ever prolongs a request, so the shortest
 //! measurements count.
 
-use crate::shared::Shared;
+use crate::shared::{DESCRIBE_TIMEOUT, Shared};
 use crate::watch::WatchSpec;
 use scatter_protocol::cut::{CutAction, CutCommand};
+use scatter_protocol::ring::Position;
 use scatter_protocol::types::Version;
-use scatter_protocol::watch::{Poll, Query};
+use scatter_wire::Boundary;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// A reader's round trip may exceed the duration of a commit by this much. It covers the zones of one region.
 const NEAR: Duration = Duration::from_millis(10);
@@ -42,12 +43,16 @@ impl Distance {
 
     /// Returns true if the reader may take a mark. If its polls were slow, first measures whether commits are too.
     pub(super) async fn allows_pause(&mut self, shared: &Arc<Shared>, spec: &WatchSpec, deadline: Instant) -> bool {
-        if !self.is_near() && self.probes < MAX_PROBES {
+        while self.poll > NEAR && self.probes < MAX_PROBES {
             self.probes += 1;
             if let Some((round_trip, command)) = probe(shared, spec, deadline).await {
                 let shortest = self.probed.get_or_insert((round_trip, command));
                 *shortest = (shortest.0.min(round_trip), shortest.1.min(command));
                 self.on_poll(round_trip);
+            }
+            // One slow commit must not make a distant reader near, so that verdict needs all probes.
+            if !self.is_near() {
+                break;
             }
         }
         self.is_near()
@@ -59,15 +64,19 @@ impl Distance {
     }
 }
 
-/// Returns the durations of a poll that the leader answers alone, and of a logged command that changes nothing.
+/// Returns the durations of a lookup at the leader, which waits for no queue, and of a logged command that changes
+/// nothing.
 async fn probe(shared: &Arc<Shared>, spec: &WatchSpec, deadline: Instant) -> Option<(Duration, Duration)> {
-    let (scan, query) = (spec.scan().clone(), Query::Read { rows: false });
-    let command = CutCommand { at: scan.edge(), action: CutAction::RaiseRevision { to: Version(0) } };
-    let (poll, begun) = (Poll { scan, keys_only: true, query, confirm: false, wait_ms: 0 }, Instant::now());
-    let polled = async { shared.poll_until(&poll, deadline).await.ok().map(|_| begun.elapsed()) };
+    let command = CutCommand { at: spec.scan().edge(), action: CutAction::RaiseRevision { to: Version(0) } };
+    let leader = shared.cache.view().owner(&command.at)?.leader?;
+    let (position, begun) = (Boundary::new(Position::first())?, Instant::now());
+    let located = async {
+        timeout_at(deadline, shared.locate(leader, &position, DESCRIBE_TIMEOUT)).await.ok()?.ok()?;
+        Some(begun.elapsed())
+    };
     // A command that the group refuses has not been logged, and so shows no commit.
     let logged =
         async { shared.send_cut_command(&command, deadline).await.map_or(Duration::ZERO, |_| begun.elapsed()) };
-    let (round_trip, command) = tokio::join!(polled, logged);
+    let (round_trip, command) = tokio::join!(located, logged);
     Some((round_trip?, command))
 }
