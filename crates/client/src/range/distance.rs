@@ -17,6 +17,9 @@ use tokio::time::{Instant, timeout_at};
 /// A reader's round trip may exceed the duration of a commit by this much. It covers the zones of one region.
 const NEAR: Duration = Duration::from_millis(10);
 
+/// A leader ends a pause after this long, so a mark that takes longer would pause writes in vain.
+const LONGEST_MARK: Duration = Duration::from_millis(400);
+
 /// The maximum number of logged commands with which one read measures a commit.
 const MAX_PROBES: u32 = 3;
 
@@ -60,7 +63,7 @@ impl Distance {
 
     fn is_near(&self) -> bool {
         let commit = self.probed.map_or(Duration::ZERO, |(round_trip, command)| command.saturating_sub(round_trip));
-        self.poll <= commit + NEAR
+        self.poll <= commit + NEAR && self.poll + commit < LONGEST_MARK
     }
 }
 

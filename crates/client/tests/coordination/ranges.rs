@@ -186,7 +186,7 @@ async fn read_from_afar(round_trip_ms: u64, commit_ms: u64, busy: &[&str]) -> (R
 
 #[tokio::test(start_paused = true)]
 async fn reader_pauses_writes_only_if_its_round_trip_is_about_as_short_as_a_commit() {
-    for (round_trip_ms, commit_ms) in [(20, 1), (40, 5), (300, 1), (300, 100)] {
+    for (round_trip_ms, commit_ms) in [(20, 1), (40, 5), (300, 1), (300, 100), (300, 300)] {
         let (result, pauses) = read_from_afar(round_trip_ms, commit_ms, &["k/0", "k/1"]).await;
         assert_eq!((result, pauses), (Err(RangeError::Contended), 0), "{round_trip_ms} ms away");
     }
