@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Git's pathspec for the files that count as code. `scripts/commit.sh` has the same list.
-const CODE: [&str; 4] = ["--", ":!docs", ":!*.md", ":!.ci/verified"];
+const CODE: [&str; 3] = ["--", ":!docs", ":!*.md"];
 const COMMIT_DIGITS: usize = 8;
 const UNKNOWN: &str = "unknown";
 

@@ -44,7 +44,7 @@ impl Tree {
 fn only_changes_to_code_prevent_publishing() {
     let tree = Tree::new();
     let commit = tree.commit();
-    for path in [PAGE, "docs/data/new.csv", "README.md", "new/README.md", ".ci/verified/step", "target/copy.md"] {
+    for path in [PAGE, "docs/data/new.csv", "README.md", "new/README.md", "target/copy.md"] {
         tree.write(path, "changed");
         assert_eq!(tree.check(PAGE, &[]).unwrap(), commit, "{path}");
     }
