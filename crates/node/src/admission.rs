@@ -122,7 +122,11 @@ impl Admission {
     #[must_use]
     pub fn new(queue_bytes: usize) -> Arc<Self> {
         let queues = std::array::from_fn(|index| {
-            let limits = if index >= BULK { WindowLimits::BULK } else { WindowLimits::STANDARD };
+            let limits = match index {
+                BULK => WindowLimits::BULK,
+                LARGE => WindowLimits::LARGE,
+                _ => WindowLimits::STANDARD,
+            };
             Queue { controller: Controller::new(limits, queue_bytes).into(), refused: 0.into() }
         });
         Arc::new(Self { queues, delayed: Mutex::default(), wake: Notify::new() })

@@ -15,7 +15,8 @@ use scatter_core::types::{GroupId, RequestId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const LIMITS: WindowLimits = WindowLimits { min: 1, initial: 3, delay: Duration::from_millis(1), is_bulk: false };
+const LIMITS: WindowLimits =
+    WindowLimits { min: 1, initial: 3, delay: Duration::from_millis(1), ..WindowLimits::STANDARD };
 const QUEUE_BYTES: usize = 3 << 10;
 const POLL_INTERVAL: Time = 5 * MILLISECOND;
 

@@ -178,6 +178,28 @@ fn bulk_requests_keep_the_queue_short_and_yield() {
 }
 
 #[test]
+fn window_for_large_writes_does_not_mistake_an_earlier_backlog_for_their_latency() {
+    // Returns the most writes in progress at once. Each takes 25 ms, and four are in the log when yielding begins.
+    let most_in_progress = |limits| {
+        let (demand, timeout) = (Demand::of_bytes(1 << 20), Duration::from_secs(5));
+        let request = Request { sender: 1, group: GroupId(1), demand, timeout };
+        let (mut window, mut now, mut log) = (Window::new(limits), Instant(0), VecDeque::new());
+        let mut most = 0;
+        for step in 0..20 {
+            while window.opens_at() <= now {
+                log.push_back(window.start(now, request));
+            }
+            most = most.max(log.len());
+            now = now.after(Duration::from_millis(if step == 0 { 125 } else { 25 }));
+            window.finish(now, log.pop_front().unwrap(), true);
+        }
+        most
+    };
+    assert_eq!(most_in_progress(WindowLimits::LARGE), 2);
+    assert!(most_in_progress(WindowLimits::BULK) >= 4);
+}
+
+#[test]
 fn slow_bulk_request_lengthens_the_next_pause() {
     let (mut window, mut now) = (Window::new(WindowLimits::BULK), Instant(0));
     let request = Request { sender: 1, group: GroupId(1), demand: Demand::CUT_PAGE, timeout: Duration::from_secs(5) };

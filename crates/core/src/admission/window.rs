@@ -57,14 +57,22 @@ pub struct WindowLimits {
     pub delay: Duration,
     /// True if the window serves only large requests that yield to small ones.
     pub is_bulk: bool,
+    /// True if the window comes into use only under load. Its first latencies then include a backlog that it does not
+    /// see, so the base latency falls to each shorter latency at once.
+    pub starts_under_load: bool,
 }
 
 impl WindowLimits {
     /// The limits for reads, writes and scans. The delay permits large batches, even under a CPU quota.
-    pub const STANDARD: Self = Self { min: 8, initial: 2048, delay: Duration::from_millis(100), is_bulk: false };
+    pub const STANDARD: Self =
+        Self { min: 8, initial: 2048, delay: Duration::from_millis(100), is_bulk: false, starts_under_load: false };
 
-    /// The limits that yielding requests pass first. The delay keeps the bottleneck busy, but costs others little.
-    pub const BULK: Self = Self { min: 1, initial: 1, delay: Duration::from_millis(5), is_bulk: true };
+    /// The limits that the requests of jobs pass first. The delay keeps the bottleneck busy, but costs others little.
+    pub const BULK: Self =
+        Self { min: 1, initial: 1, delay: Duration::from_millis(5), is_bulk: true, starts_under_load: false };
+
+    /// The limits that other large writes pass first, while they delay another user.
+    pub const LARGE: Self = Self { starts_under_load: true, ..Self::BULK };
 }
 
 /// The requests that share a base latency.
@@ -243,7 +251,10 @@ impl Window {
                 (&mut self.large_base, is_light, !was_first)
             }
         };
-        if measures_base || base.is_some_and(|base| latency < base) {
+        let is_below_base = base.is_some_and(|base| latency < base);
+        if is_below_base && self.limits.starts_under_load {
+            *base = Some(latency);
+        } else if measures_base || is_below_base {
             *base = Some(base.map_or(latency, smooth));
         }
         self.latency = smooth(self.latency);
