@@ -11,6 +11,9 @@ use std::time::Duration;
 /// Timeout for an admin operation. It exceeds the admin server's own timeout.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// The notes of `scatterctl doctor` that a small cluster may have after it has recovered from a fault.
+const HARMLESS_NOTES: [&str; 4] = ["repeated_elections", "few_nodes", "balancing", "wide_range"];
+
 /// A client of one admin server.
 #[derive(Clone, Copy, Debug)]
 pub struct Operator {
@@ -38,6 +41,17 @@ impl Operator {
             let output = self.scatterctl(&["check"]);
             assert!(matches!(output.status.code(), Some(0 | 6)), "{output:?}");
             output.status.success()
+        });
+    }
+
+    /// Waits until `scatterctl doctor` finds nothing wrong, apart from the elections that an earlier fault has caused.
+    pub fn wait_for_recovery(&self) {
+        wait::until_true("doctor is content", || {
+            let report: Value =
+                serde_json::from_slice(&self.scatterctl(&["doctor", "-o", "json"]).stdout).unwrap_or_default();
+            let notes = report["notes"].as_array().map_or(&[][..], Vec::as_slice);
+            report["healthy"] == true
+                && notes.iter().all(|note| HARMLESS_NOTES.iter().any(|kind| note["kind"] == *kind))
         });
     }
 

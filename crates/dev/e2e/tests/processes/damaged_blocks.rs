@@ -142,7 +142,7 @@ impl Ring {
             }
         }
         self.operator.wait_for_agreement();
-        wait::until_true("doctor is content", || self.doctor().starts_with("nothing is wrong"));
+        self.operator.wait_for_recovery();
         for (node, _) in damaged {
             assert!(!saved_blocks(&self.cluster.nodes[node]).is_empty());
             self.restart(node);

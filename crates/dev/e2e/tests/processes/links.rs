@@ -148,7 +148,7 @@ fn doctor_names_a_node_that_cannot_reach_its_leader() {
         expected.iter().all(|text| report.contains(text))
     });
     proxies.repair();
-    wait::until_true("doctor is content", || doctor().starts_with("nothing is wrong"));
+    operator.wait_for_recovery();
 }
 
 #[test]
