@@ -322,8 +322,12 @@ fn a_node_with_only_a_leftover_replica_is_ready() {
 }
 
 #[test]
-fn a_crash_that_truncates_a_damaged_log_is_an_excused_loss() {
+fn a_loss_that_the_nodes_cannot_prevent_is_excused() {
     catch_panics();
-    let report = run(9_329_014, Some(Profile::Damage), false);
-    assert_eq!((report.failure, report.has_excused_loss), (None, true));
+    let is_reached = (9_600_106..9_600_400).any(|seed| {
+        let report = run(seed, Some(Profile::Damage), false);
+        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile damage --trace");
+        report.has_excused_loss
+    });
+    assert!(is_reached, "no seed ends with an excused loss");
 }
