@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout_at};
 /// A reader's round trip may exceed the duration of a commit by this much. It covers the zones of one region.
 const NEAR: Duration = Duration::from_millis(10);
 
-/// A leader ends a pause after this long, so a mark that takes longer would pause writes in vain.
-const LONGEST_MARK: Duration = Duration::from_millis(400);
+/// A busy leader ends a pause after this long, so a mark that takes longer would pause writes in vain.
+const LONGEST_MARK: Duration = Duration::from_millis(360);
 
 /// The maximum number of logged commands with which one read measures a commit.
 const MAX_PROBES: u32 = 3;
@@ -63,7 +63,7 @@ impl Distance {
 
     fn is_near(&self) -> bool {
         let commit = self.probed.map_or(Duration::ZERO, |(round_trip, command)| command.saturating_sub(round_trip));
-        self.poll <= commit + NEAR && self.poll + commit < LONGEST_MARK
+        self.poll <= NEAR || (self.poll <= commit + NEAR && self.poll + commit < LONGEST_MARK)
     }
 }
 
@@ -82,4 +82,18 @@ async fn probe(shared: &Arc<Shared>, spec: &WatchSpec, deadline: Instant) -> Opt
         async { shared.send_cut_command(&command, deadline).await.map_or(Duration::ZERO, |_| begun.elapsed()) };
     let (round_trip, command) = tokio::join!(located, logged);
     Some((round_trip?, command))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_commit_does_not_make_a_near_reader_distant() {
+        let is_near = |round_trip_ms: u64| {
+            let [poll, command] = [round_trip_ms, 500].map(Duration::from_millis);
+            Distance { poll, probed: Some((poll, command)), probes: 1 }.is_near()
+        };
+        assert_eq!([1, 10, 11].map(is_near), [true, true, false]);
+    }
 }
