@@ -102,8 +102,10 @@ impl Nodes {
     pub(crate) async fn connect_bulk(&self, node: NodeId) -> Result<Connection, NodeError> {
         let main = self.connect(node).await?;
         let Some(address) = self.bulk_address(&main) else { return Ok(main) };
-        // A path that starts to lose large packets breaks only this connection.
-        self.links.schedule(node);
+        if self.bulk.existing(&address).is_none() {
+            // A path that starts to lose large packets breaks only this connection.
+            self.links.schedule(node);
+        }
         match self.bulk.connection(&address).await {
             Ok(bulk) if is_same_process(&bulk, &main) => return Ok(bulk),
             Ok(_) => self.bulk.forget(&address),
