@@ -141,7 +141,8 @@ impl Node {
             let is_old = |at: Instant| now.since(at) > timeout;
             // The newest entries are applied with a delay, even by a healthy follower.
             let allowance = if is_old(replica.state.last_entry_at) { 0 } else { self.config.pipeline_entries * 4 };
-            let is_stuck = peer.applied.0 + allowance < replica.state.decided.0 && peer.applied_at.is_none_or(is_old);
+            let is_stuck = peer.applied.0.saturating_add(allowance) < replica.state.decided.0
+                && peer.applied_at.is_none_or(is_old);
             is_silent || is_stuck || now < peer.rebuilds_until || peer.next <= replica.state.decided
         });
         lagging.map(|peer| peer.name.node).collect()
