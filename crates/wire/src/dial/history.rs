@@ -1,4 +1,4 @@
-//! What earlier connection attempts have shown about the distance of each address.
+//! Records the distance of each address, as measured by earlier connection attempts.
 
 use crate::dial::timeout::scaled;
 use crate::socket;
