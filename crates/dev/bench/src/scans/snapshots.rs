@@ -23,7 +23,7 @@ const GROUPS: usize = 8;
 const KEYS: u64 = 1_000;
 const VALUE_BYTES: usize = 256;
 /// The round trips in milliseconds. The nodes run at the first site.
-const ROUND_TRIPS: [u64; 3] = [20, 40, 40];
+const ROUND_TRIPS: [u64; 3] = [20, 300, 300];
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
