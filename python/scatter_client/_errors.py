@@ -50,3 +50,11 @@ class SessionLostError(ScatterError):
 
 class LockLostError(ScatterError):
     """The lock's key was deleted or replaced before the holder released it."""
+
+
+class SessionLostConditionError(SessionLostError, ConditionFailedError):
+    """A fence counts as false, because its session may have ended."""
+
+
+class LockLostConditionError(LockLostError, ConditionFailedError):
+    """A fence is false, because its lock was released, deleted or replaced."""

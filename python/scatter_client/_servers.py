@@ -3,7 +3,7 @@
 import os
 import re
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -24,15 +24,17 @@ class Server(NamedTuple):
 
 
 def default_token() -> str:
-    file = os.environ.get("SCATTER_TOKEN_FILE")
-    return Path(file).read_text() if file else os.environ.get("SCATTER_TOKEN", "")
+    if not (file := os.environ.get("SCATTER_TOKEN_FILE")):
+        return os.environ.get("SCATTER_TOKEN", "")
+    if not (token := Path(file).read_text().strip()):
+        raise ValueError(f"the token file {file} is empty; write a token to it, or unset SCATTER_TOKEN_FILE")
+    return token
 
 
-def parse_servers(urls: str | Sequence[str] | None, authority: str | Path | ssl.SSLContext | None) -> list[Server]:
+def parse_servers(urls: str | Iterable[str] | None, authority: str | Path | ssl.SSLContext | None) -> list[Server]:
     if urls is None:
         urls = os.environ.get("SCATTER_GATEWAY") or "http://127.0.0.1:8080"
-    if isinstance(urls, str):
-        urls = urls.split(",")
+    urls = urls.split(",") if isinstance(urls, str) else list(urls)
     if not urls:
         raise ValueError("the list of servers is empty")
     # The variable does not choose the scheme, because it may be meant for other servers.

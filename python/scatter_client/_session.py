@@ -1,9 +1,10 @@
 """The lock that a session of either client returns."""
 
-from collections.abc import Callable
-from dataclasses import replace
+import sys
 from typing import NamedTuple
 
+from ._call_sites import Site
+from ._fences import Fence, Tenure
 from ._steps import If
 
 
@@ -15,17 +16,18 @@ class _Fields(NamedTuple):
 class Lock(_Fields):
     """An acquired lock. `token` is the fencing token, which is higher for each new holder."""
 
-    _is_held: Callable[["Lock"], bool] | None = None
+    _tenure: Tenure | None = None
 
     @property
     def held(self) -> If:
         """A condition for `when`, which rejects the writes of a holder that has lost the lock.
 
-        As a truth value, it is false once the block has ended or the session may have ended. A deleted or replaced key
-        makes it false after the next keep-alive.
+        As a truth value, it is true until the block ends, the session may have ended, or a keep-alive finds the key
+        deleted or replaced. After that, `while lock.held`, `not lock.held` and `bool(lock.held)` find it false. Other
+        truth tests raise `SessionLostError` or `LockLostError`, because they could drop the condition from a write.
         """
-        condition, is_held = If.version(self.key, self.token), self._is_held
-        return condition if is_held is None else replace(condition, _test=lambda: is_held(self))
+        condition = If.version(self.key, self.token)
+        return condition if self._tenure is None else Fence(condition._json, self._tenure, Site.of(sys._getframe(1)))
 
     def __reduce__(self) -> tuple[type["Lock"], tuple[str, int]]:
         # A copy in another process can fence writes, but has no session to ask.

@@ -1,11 +1,7 @@
 """The conditions and operations of a commit, and its result."""
 
-import dis
-import sys
 import warnings
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from types import FrameType
+from dataclasses import dataclass
 from typing import Protocol
 
 from ._rows import Data, Json, milliseconds, to_base64
@@ -23,29 +19,13 @@ def _step(key: Data, **fields: object) -> Json:
     return {"key_base64": to_base64(key)} | {name: value for name, value in fields.items() if value is not None}
 
 
-def _is_choosing_an_operand(frame: FrameType) -> bool:
-    """Returns whether the frame computes the value of `a and b` or `a or b`, as opposed to a branch or loop.
-
-    Only the bytecode shows the difference. Unknown bytecode costs only a warning.
-    """
-    code, at = frame.f_code.co_code, frame.f_lasti
-    # Python 3.11 has its own jumps for this. Later versions copy the operand before they test it.
-    return dis.opname[code[at]].endswith("_OR_POP") or dis.opname[code[at - 2]] == "COPY"
-
-
 @dataclass(frozen=True)
 class If:
     """A condition on one key."""
 
     _json: Json
-    _test: Callable[[], bool] | None = field(default=None, compare=False, repr=False)
 
     def __bool__(self) -> bool:
-        if self._test is not None:
-            if _is_choosing_an_operand(sys._getframe(1)):
-                message = "`and` and `or` drop a condition; pass when=[lock.held, b], or test bool(lock.held)"
-                warnings.warn(message, RuntimeWarning, stacklevel=2)
-            return self._test()
         message = "only the server can test this condition; pass when=[a, b] instead of using `if`, `and` or `or`"
         warnings.warn(message, RuntimeWarning, stacklevel=2)
         return True

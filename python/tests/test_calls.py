@@ -154,6 +154,12 @@ def test_large_values_arrive_or_are_refused(client: Client) -> None:
         client.put("large", value * 8)
 
 
+def test_servers_may_come_from_a_generator(cluster: SecureCluster, connect: Connect) -> None:
+    assert connect(f"https://{host}:{cluster.gateway_port}" for host in ("127.0.0.1", "localhost")).add("a") == 1
+    with pytest.raises(ValueError, match="empty"):
+        connect(iter(()))
+
+
 def test_get_many_keeps_the_order(client: Client) -> None:
     version = client.commit([Op.put("bank/99", b"\xff"), Op.put("bank/00", "")]).version
     high, low = ("bank/99", version, b"\xff"), ("bank/00", version, b"")

@@ -3,6 +3,7 @@
 import math
 import pickle
 import signal
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import repeat
 from urllib.parse import parse_qs
@@ -11,7 +12,7 @@ import pytest
 
 from blocking import Connect
 from harness import TIMEOUT, Process, until
-from proxy import Proxy, refusal
+from proxy import Action, Proxy, refusal
 from scatter_client import Client, If, Lock, LockLostError, SessionLostError, UnavailableError, UnknownOutcomeError
 from scatter_client._clock import now
 from secure_cluster import SecureCluster, url
@@ -48,10 +49,9 @@ def test_held_ends_with_the_block_or_the_trust(client: Client, package: str, mon
     seen = []
     with pytest.raises(SessionLostError), client.session(1000) as session:
         with session.lock("locks/a", timeout=None) as first:
-            held = first.held
-            seen.append(bool(held))
+            seen.append(bool(first.held))
         with session.lock("locks/a", timeout=math.inf) as second:
-            seen += [bool(held), bool(second.held)]
+            seen += [bool(first.held), bool(second.held)]
             with monkeypatch.context() as pause:
                 pause.setattr(f"{package}.session.now", lambda: now() + 900)
                 seen.append(bool(second.held))
@@ -167,6 +167,22 @@ def test_a_lost_session_leaves_its_block_during_an_outage(
         session.lost.set()
         until(session.lost.is_set, "the loss")
     assert now() - start < TIMEOUT
+
+
+def test_a_release_is_retried_while_keep_alives_succeed(
+    proxied: Client, proxy: Proxy, package: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def outage() -> Iterator[Action]:
+        # The time that was trusted at the start passes, but keep-alives renew the trust.
+        for module in ("session", "transport"):
+            monkeypatch.setattr(f"{package}.{module}.now", lambda: now() + 45)
+        yield refusal(503, "unavailable", 0)
+
+    with proxied.session(1000) as session, session.lock("locks/kept") as kept:
+        monkeypatch.setattr(getattr(session, "_target", session), "_trusted_time", lambda: 40)
+        with session.lock("locks/a"):
+            proxy.plan = outage()
+        assert kept.held and proxied.get("locks/a") is None
 
 
 def test_ctrl_c_ends_a_holder_during_an_outage(cluster: SecureCluster, spare: Process, package: str) -> None:

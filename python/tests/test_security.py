@@ -55,3 +55,10 @@ def test_keys_are_not_logged(client: Client, caplog: pytest.LogCaptureFixture) -
     caplog.set_level(logging.DEBUG)
     client.get("private")
     assert "private" not in caplog.text
+
+
+def test_an_empty_token_file_is_an_error(client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SCATTER_TOKEN_FILE", str(tmp_path / "token"))
+    (tmp_path / "token").write_text("\n")
+    with pytest.raises(ValueError, match="token is empty"):
+        client.get("app/a")

@@ -1,18 +1,19 @@
 """The client's configuration and its public calls."""
 
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Self, TypeVar
 
-from .._errors import ConditionFailedError, RefusedError
+from .._errors import ConditionFailedError, SessionLostConditionError
+from .._fences import Conditions
 from .._mirror import Mirror
 from .._rows import Data, Entry, query, to_bytes, to_entry, to_keys, to_text, to_ttl
 from .._servers import default_token, parse_servers
 from .._steps import If, Op, Owner, Result
 from .._watch import Event
-from .batches import commit, delete_prefix, read
+from .batches import commit, delete_prefix, get, read
 from .session import AsyncSession, open_session
 from .transaction import AsyncTransaction, transact
 from .transport import Transport
@@ -38,7 +39,7 @@ class AsyncClient:
 
     def __init__(
         self,
-        servers: str | Sequence[str] | None = None,
+        servers: str | Iterable[str] | None = None,
         *,
         token: str | Callable[[], str] = default_token,
         authority: str | Path | ssl.SSLContext | None = None,
@@ -60,13 +61,7 @@ class AsyncClient:
 
     async def get(self, key: Data) -> Entry | None:
         """Reads a key linearizably. Returns None if it is absent."""
-        try:
-            reply = await self._transport.call("GET", "/v1/kv/?" + query(key=key))
-        except RefusedError as error:
-            if error.kind == "key-not-found":
-                return None
-            raise
-        return Entry(to_text(key), reply.version(), reply.body)
+        return await get(self._transport, key)
 
     async def get_many(self, keys: Iterable[Data]) -> list[Entry | None]:
         """Reads up to 1,000 keys and 4 MiB at one moment. Returns an entry or None for each key, in order."""
@@ -103,13 +98,24 @@ class AsyncClient:
         return int(result.results[0]["number"])
 
     async def _write(self, operation: Op, when: Iterable[If]) -> Result:
-        if result := await self.commit([operation], when=when):
+        conditions = Conditions(when)
+        if result := await commit(self._transport, [operation], conditions.steps, fences=conditions):
             return result
         raise ConditionFailedError(f"when[{result.failed}] is false")
 
     async def commit(self, operations: Iterable[Op], *, when: Iterable[If] = ()) -> Result:
-        """Applies the operations atomically if all conditions hold. Otherwise the result is false."""
-        return await commit(self._transport, operations, when)
+        """Applies the operations atomically if all conditions hold. Otherwise the result is false.
+
+        `lock.held` counts as false once its session may have ended, unless an attempt may have been applied.
+        """
+        conditions = Conditions(when)
+        try:
+            return await commit(self._transport, operations, conditions.steps, fences=conditions)
+        except SessionLostConditionError:
+            # An iterator of operations can raise this error too.
+            if (failed := conditions.first_lost()) is None:
+                raise
+            return Result(failed, 0, [])
 
     async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]], *, when: Iterable[If] = ()) -> T:
         """Runs `function`, commits its writes, and returns its result. An exception discards the writes.
@@ -117,7 +123,7 @@ class AsyncClient:
         If a key that it read has changed, the function runs again, so it should have no side effects. At most one run
         commits. Raises `ConflictError` after the timeout, and `ConditionFailedError` if a condition is false.
         """
-        return await transact(self._transport, function, list(when))
+        return await transact(self._transport, function, Conditions(when))
 
     async def scan(
         self,

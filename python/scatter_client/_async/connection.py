@@ -11,13 +11,14 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import h11
 
 from .._clock import CHECK_INTERVAL, AbandonedError, TimeLeft, now
+from .._readiness import is_ready
 from .._replies import Reply
-from .._resolver import Lookup
+from .._resolver import Address, Resolver
 from .._servers import Server
 from . import runtime
 
@@ -30,14 +31,15 @@ WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 class Connection:
     """Carries one request at a time. A failure raises `OSError`."""
 
-    def __init__(self, server: Server, lookup: Lookup) -> None:
+    def __init__(self, server: Server, resolver: Resolver) -> None:
         self._socket: socket.socket | None = None
         self._process = os.getpid()
         # Keeps `interrupt` from using a file descriptor that has been closed and reused.
         self._closing = threading.RLock()
         self._http = h11.Connection(h11.CLIENT, MAX_HEAD_BYTES)
-        self._lookup = lookup
-        self._addresses: list[tuple[Any, ...]] = []
+        self._resolver, self._lookup = resolver, resolver.look_up()
+        # The first address is the current one, and the others have not been tried.
+        self._addresses: list[Address] = []
         self.server, self.is_established, self.last_active = server, False, now()
 
     def begin(
@@ -60,8 +62,7 @@ class Connection:
             await self._establish(time_left)
         while self._unsent:
             try:
-                send = partial(self._stream.send, self._unsent[:CHUNK_BYTES])
-                sent = await self._when_ready(send, self._timeout, time_left, to_write=True)
+                sent = await self._when_ready(self._send, self._timeout, time_left, to_write=True)
             except (ConnectionError, ssl.SSLError):
                 # The server may have refused the request without reading all of it.
                 sent = len(self._unsent)
@@ -95,6 +96,15 @@ class Connection:
     def is_inherited(self) -> bool:
         """A forked child must not use its parent's connection, or it could receive the parent's replies."""
         return self._process != os.getpid()
+
+    def note_failure(self) -> None:
+        """Makes later requests prefer the other addresses of the server's name."""
+        if self._addresses:
+            self._resolver.note_failure(self._addresses[0])
+
+    def has_best_address(self) -> bool:
+        found = self._lookup.outcome
+        return isinstance(found, list) and self._resolver.rank(found)[0] == self._addresses[0]
 
     def is_quiet(self) -> bool:
         """Returns whether the server has neither closed this idle connection nor written to it."""
@@ -137,6 +147,7 @@ class Connection:
                 break
             except OSError:
                 self.close()
+                self.note_failure()
                 del self._addresses[0]
                 if not self._addresses:
                     raise
@@ -144,17 +155,23 @@ class Connection:
             if not isinstance(self._socket, ssl.SSLSocket):
                 host = self.server.host
                 self._socket = tls.wrap_socket(self._stream, server_hostname=host, do_handshake_on_connect=False)
-            await self._when_ready(self._socket.do_handshake, self._timeout, time_left)
+            try:
+                await self._when_ready(self._socket.do_handshake, self._timeout, time_left)
+            except (ssl.SSLError, ConnectionError) as error:
+                if isinstance(error, ssl.SSLCertVerificationError):
+                    raise
+                advice = f"if the server has no TLS, write its address as http://{self.server.host_header}"
+                raise ConnectionError(f"the TLS handshake failed: {error}; {advice}") from error
         self.is_established = True
 
-    async def _resolve(self, time_left: TimeLeft) -> list[tuple[Any, ...]]:
+    async def _resolve(self, time_left: TimeLeft) -> list[Address]:
         while (outcome := self._lookup.outcome) is None:
             # Polling adds at most a quarter to the time of the lookup.
             interval = max(0.001, (now() - self.last_active) / 4)
             await runtime.sleep(min(interval, self._next_wait("the name server", self._timeout, time_left)))
         if isinstance(outcome, OSError):
             raise ConnectionError(f"the lookup failed: {outcome}")
-        return list(outcome)
+        return self._resolver.rank(outcome)
 
     def _connect(self) -> None:
         if self._socket is None:
@@ -163,12 +180,17 @@ class Connection:
             self._socket.setblocking(False)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._socket.connect(address)
+        # On Windows, a pending connection already has a peer and no error.
+        if not is_ready(self._socket, to_write=True, timeout=0):
+            raise BlockingIOError
         if code := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             raise OSError(code, os.strerror(code))
-        try:
-            self._socket.getpeername()
-        except OSError:
-            raise BlockingIOError from None
+
+    def _send(self) -> int:
+        # The TLS sockets of gevent return 0 instead of raising.
+        if not (sent := self._stream.send(self._unsent[:CHUNK_BYTES])):
+            raise BlockingIOError
+        return sent
 
     async def _next_event(self, time_left: TimeLeft) -> object:
         try:
@@ -186,6 +208,9 @@ class Connection:
     async def _when_ready(self, act: Callable[[], T], timeout: float, time_left: TimeLeft, to_write: bool = False) -> T:
         """Repeats an operation on the socket until it does not block."""
         while True:
+            # Green threads survive a fork, even in the middle of a request.
+            if self.is_inherited():
+                raise ConnectionError("the connection belongs to the parent process")
             try:
                 result, self.last_active = act(), now()
                 return result

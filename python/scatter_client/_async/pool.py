@@ -1,5 +1,6 @@
 """The idle connections to one server."""
 
+import os
 from collections import deque
 from contextlib import suppress
 
@@ -17,7 +18,8 @@ class Pool:
     """Uses only atomic operations of a deque, because a lock could deadlock with a finalizer, a signal or a fork."""
 
     def __init__(self, server: Server) -> None:
-        self._server, self._resolver, self._is_closed = server, Resolver(server), False
+        self._server, self._resolver = server, Resolver(server)
+        self._closed_by: int | None = None
         self._idle: deque[Connection] = deque()
 
     def take(self) -> Connection:
@@ -25,13 +27,13 @@ class Pool:
         with suppress(IndexError):
             while True:
                 connection = self._idle.pop()
-                if not connection.is_inherited() and connection.is_quiet():
+                if not connection.is_inherited() and connection.has_best_address() and connection.is_quiet():
                     return connection
                 connection.close()
         return self.open()
 
     def open(self) -> Connection:
-        return Connection(self._server, self._resolver.look_up())
+        return Connection(self._server, self._resolver)
 
     def give_back(self, connection: Connection) -> None:
         if len(self._idle) < MAX_IDLE_CONNECTIONS and connection.recycle():
@@ -41,10 +43,10 @@ class Pool:
             connection.close()
 
     def close(self) -> None:
-        self._is_closed = True
+        self._closed_by = os.getpid()
         self._trim()
 
     def _trim(self) -> None:
         with suppress(IndexError):
-            while self._is_closed or self._idle[0].last_active + MAX_IDLE_TIME < now():
+            while self._closed_by == os.getpid() or self._idle[0].last_active + MAX_IDLE_TIME < now():
                 self._idle.popleft().close()

@@ -6,13 +6,16 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
-from .._clock import MAX_CLEANUP_WAIT
+from .._clock import CHECK_INTERVAL, MAX_CLEANUP_WAIT, TimeLeft, now
+from .._readiness import is_ready
 
 T = TypeVar("T")
 # Each request needs a connection, and a program can start any number of tasks.
 MAX_REQUESTS = 128
+# The longest pause between two tests of a socket, in an event loop that cannot watch it.
+MAX_POLL_INTERVAL = 0.02
 
-Mutex = asyncio.Lock
+new_mutex = asyncio.Lock
 sleep = asyncio.sleep
 INTERRUPTIONS = (asyncio.CancelledError, KeyboardInterrupt)
 # These exceptions arrive only during a wait, so they leave a watch's state intact.
@@ -43,13 +46,49 @@ async def wait_for_event(event: Event, timeout: float) -> bool:
 
 async def wait_for_socket(stream: socket.socket, to_write: bool, timeout: float) -> None:
     loop, ready, descriptor = asyncio.get_running_loop(), asyncio.Event(), stream.fileno()
-    (loop.add_writer if to_write else loop.add_reader)(descriptor, ready.set)
+    try:
+        (loop.add_writer if to_write else loop.add_reader)(descriptor, ready.set)
+    except NotImplementedError:
+        await _poll_socket(stream, to_write, timeout)
+        return
     timer = loop.call_later(timeout, ready.set)
     try:
         await ready.wait()
     finally:
         timer.cancel()
         (loop.remove_writer if to_write else loop.remove_reader)(descriptor)
+
+
+async def _poll_socket(stream: socket.socket, to_write: bool, timeout: float) -> None:
+    """Serves the default event loop of Windows, which does not report whether a socket is ready."""
+    deadline, interval = now() + timeout, 0.001
+    while True:
+        await asyncio.sleep(min(interval, deadline - now()))
+        if now() >= deadline or is_ready(stream, to_write, 0):
+            return
+        interval = min(2 * interval, MAX_POLL_INTERVAL)
+
+
+async def _acquire(slots: asyncio.Semaphore, time_left: TimeLeft) -> bool:
+    """Keeps its place in the queue until the caller has no time left."""
+    timer: asyncio.Handle
+
+    def check() -> None:
+        nonlocal timer
+        if (left := time_left()) > 0:
+            timer = loop.call_later(min(left, CHECK_INTERVAL), check)
+        else:
+            limit.reschedule(loop.time())
+
+    loop = asyncio.get_running_loop()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(None) as limit:
+            timer = loop.call_soon(check)
+            try:
+                return await slots.acquire()
+            finally:
+                timer.cancel()
+    return False
 
 
 class Scheduler:
@@ -60,16 +99,13 @@ class Scheduler:
         self._slots: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
 
     @asynccontextmanager
-    async def request_slot(self, timeout: float) -> AsyncIterator[bool]:
-        """Yields whether the request got its turn within the timeout."""
+    async def request_slot(self, time_left: TimeLeft) -> AsyncIterator[bool]:
+        """Yields whether the request got its turn in time."""
         loop, slots = asyncio.get_running_loop(), self._slots
         if slots is None or slots[0] is not loop:
             slots = self._slots = loop, asyncio.Semaphore(MAX_REQUESTS)
-        has_slot = False
+        has_slot = await _acquire(slots[1], time_left)
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout):
-                    has_slot = await slots[1].acquire()
             yield has_slot
         finally:
             if has_slot:

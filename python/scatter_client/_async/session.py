@@ -1,11 +1,12 @@
 """Sessions, their keep-alives, and locks."""
 
+import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
-from .._clock import deadline_after, now
+from .._clock import TimeLeft, deadline_after, now
 from .._errors import (
     LockLostError,
     RefusedError,
@@ -16,6 +17,7 @@ from .._errors import (
     UnknownOutcomeError,
     UnknownOutcomeTimeoutError,
 )
+from .._fences import Tenure
 from .._rows import Data, milliseconds, query, to_bytes, to_text
 from .._session import Lock
 from .._steps import Op
@@ -38,14 +40,14 @@ class AsyncSession:
         self.id = session_id
         self.lost = runtime.Event()
         self._transport, self._ttl, self._path = transport, ttl, f"/v1/sessions/{self.id}"
-        self._renewed = now()
+        self._renewed, self._process = now(), os.getpid()
         self._cause: str | None = None
-        self._locks: set[Lock] = set()
+        self._locks: dict[Lock, Tenure] = {}
 
     def check(self) -> None:
         """Raises `SessionLostError` if the session may have ended. Unlike `lost`, it notices a pause at once."""
-        if self._trusted_time() <= 0:
-            raise SessionLostError(f"session {self.id} is lost: {self._cause}")
+        if loss := self._loss():
+            raise SessionLostError(loss)
 
     @asynccontextmanager
     async def lock(self, key: Data, value: Data = "", *, timeout: float | None = None) -> AsyncIterator[Lock]:
@@ -56,16 +58,17 @@ class AsyncSession:
         """
         process, is_interrupted, was_taken_away = os.getpid(), False, None
         lock = await self._acquire(to_text(key), to_bytes(value), deadline_after(timeout))
+        tenure = Tenure(lock.key, self._time_for_fenced_requests, self._loss)
         try:
-            lock._is_held = self._holds
-            self._locks.add(lock)
+            lock._tenure = self._locks[lock] = tenure
             self.check()
             yield lock
         except runtime.INTERRUPTIONS:
             is_interrupted = True
             raise
         finally:
-            self._locks.discard(lock)
+            tenure.has_ended = True
+            self._locks.pop(lock, None)
             # A forked child leaves the block too, but the lock belongs to its parent.
             if process == os.getpid():
                 was_taken_away = await self._clean_up(partial(self._release, lock), is_interrupted)
@@ -74,8 +77,12 @@ class AsyncSession:
         if was_taken_away:
             raise LockLostError(f"the lock {key!r} was deleted or replaced")
 
-    def _holds(self, lock: Lock) -> bool:
-        return lock in self._locks and self._trusted_time() > 0
+    def _loss(self) -> str | None:
+        return None if self._trusted_time() > 0 else f"session {self.id} is lost: {self._cause}"
+
+    def _time_for_fenced_requests(self) -> float:
+        # A forked child does not see its parent's keep-alives, so only the server can judge its fences.
+        return self._trusted_time() if self._process == os.getpid() else math.inf
 
     async def _acquire(self, key: str, value: bytes, deadline: float) -> Lock:
         while True:
@@ -141,17 +148,21 @@ class AsyncSession:
         await self._transport.call("DELETE", self._path, limits=limits)
 
     async def _clean_up(
-        self, work: Callable[[Limits], Awaitable[bool | None]], is_interrupted: bool, timeout: float | None = None
+        self,
+        work: Callable[[Limits], Awaitable[bool | None]],
+        is_interrupted: bool,
+        trusted_time: TimeLeft | None = None,
     ) -> bool | None:
-        """Runs a release within the trusted time."""
+        """Retries a release within the client's timeout, for as long as the session is trusted."""
+        time_left = trusted_time or self._trusted_time
 
         async def run(timeout: float) -> bool | None:
-            deadline = now() + timeout
-            limits = Limits(timeout, max(MIN_CLEANUP_TIME, timeout / 2), lambda: deadline - now())
+            earliest_end = now() + MIN_CLEANUP_TIME
+            attempt_timeout = max(MIN_CLEANUP_TIME, min(timeout, time_left()) / 2)
+            limits = Limits(timeout, attempt_timeout, lambda: max(time_left(), earliest_end - now()))
             return await self._or_give_up(work, limits)
 
-        timeout = max(MIN_CLEANUP_TIME, self._trusted_time() if timeout is None else timeout)
-        return await self._transport.scheduler.clean_up(run, min(timeout, self._transport.timeout), is_interrupted)
+        return await self._transport.scheduler.clean_up(run, self._transport.timeout, is_interrupted)
 
     async def _or_give_up(self, work: Callable[[Limits], Awaitable[bool | None]], limits: Limits) -> bool | None:
         """Runs a release. If it fails, the session expires with all its locks."""
@@ -190,12 +201,16 @@ class AsyncSession:
                 if result.failed is None:
                     del locks[:MAX_STEPS]
                 else:
-                    self._locks.discard(locks[result.failed])
+                    if tenure := self._locks.pop(locks[result.failed], None):
+                        tenure.is_taken_away = True
                     del locks[: result.failed + 1]
 
     async def _keep_alive(self) -> None:
         try:
             while not await runtime.wait_for_event(self.lost, self._time_to_renewal()):
+                # Green threads survive a fork, but a child must not keep its parent's session alive.
+                if self._process != os.getpid():
+                    return
                 await self._renew()
                 await self._verify_locks()
         except Exception as error:
@@ -230,8 +245,8 @@ async def open_session(transport: Transport, ttl: float) -> AsyncIterator[AsyncS
         raise
     finally:
         if process == os.getpid():
-            trusted_time = session._trusted_time()
+            trusted_until = now() + session._trusted_time()
             session._give_up("its block has ended")
             if stop_keep_alives is not None:
                 stop_keep_alives()
-            await session._clean_up(session._end, is_interrupted, trusted_time)
+            await session._clean_up(session._end, is_interrupted, lambda: trusted_until - now())

@@ -4,30 +4,40 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import NamedTuple, TypeVar
 
 from .._clock import backoff, now
-from .._errors import ConditionFailedError, ConflictError, ScatterError
-from .._rows import Data, to_bytes, to_entry, to_keys, to_ttl
+from .._errors import ConditionFailedError, ConflictError, RefusedError, ScatterError
+from .._fences import Conditions
+from .._rows import Data, Entry, to_bytes, to_entry, to_keys, to_ttl
 from .._steps import If, Op, Owner
 from . import runtime
-from .batches import commit, read
+from .batches import commit, get, read
 from .transport import Transport
 
 T = TypeVar("T")
 # Checking all earlier reads with every read would have a quadratic cost.
 MAX_CHECKED_READS = 8
 
+# The error stands for the unknown TTL of a value that is too large for a transaction to read.
+_Ttl = float | RefusedError | None
+
 
 class _State(NamedTuple):
     value: bytes | None
-    ttl: float | None
+    ttl: _Ttl
     seen_at: float
 
     def time_left(self) -> float | None:
+        if isinstance(self.ttl, RefusedError):
+            raise self.ttl
         return None if self.ttl is None else max(0, self.seen_at + self.ttl - now())
 
     def rewrite(self, key: bytes) -> Op:
         # Keys outlast their TTL by a moment, so frequent puts with a tiny TTL would keep a key for ever.
         ttl = self.time_left()
         return Op.delete(key) if ttl == 0 or self.value is None else Op.put(key, self.value, ttl=ttl)
+
+
+def _is_unchanged(key: bytes, entry: Entry | None) -> If:
+    return If.version(key, entry.version) if entry else If.absent(key)
 
 
 class AsyncTransaction:
@@ -37,14 +47,14 @@ class AsyncTransaction:
     whenever the number of reads has doubled. A failed check raises `ConflictError`, and the function runs again.
     """
 
-    def __init__(self, transport: Transport) -> None:
-        self._transport = transport
+    def __init__(self, transport: Transport, fences: Conditions) -> None:
+        self._transport, self._fences = transport, fences
         self._states: dict[bytes, _State] = {}
         self._unchanged: list[If] = []
         # None stands for a put that keeps the expiry. Its TTL is computed at the commit.
         self._writes: dict[bytes, Op | None] = {}
         self._reads, self._is_consistent = 0, True
-        self._reading = runtime.Mutex()
+        self._reading = runtime.new_mutex()
         self._has_ended = self._has_conflict = False
 
     async def get(self, key: Data) -> bytes | None:
@@ -91,15 +101,27 @@ class AsyncTransaction:
             # Cached reads count too, because inconsistent values can send the function into an endless loop.
             if missing or (must_check and not self._is_consistent):
                 try:
-                    rows = await read(self._transport, missing, self._unchanged if must_check else [])
+                    found = await self._fetch(missing, self._unchanged if must_check else [])
                 except ConflictError:
                     self._has_conflict = True
                     raise
                 self._is_consistent = must_check
-                for key, row in zip(missing, rows, strict=True):
-                    self._states.setdefault(key, _State(to_entry(row).value if row else None, to_ttl(row), now()))
-                    self._unchanged.append(If.version(key, row["version"]) if row else If.absent(key))
+                for key, (entry, ttl) in zip(missing, found, strict=True):
+                    self._states.setdefault(key, _State(entry.value if entry else None, ttl, now()))
+                    self._unchanged.append(_is_unchanged(key, entry))
             return [self._states[key] for key in keys]
+
+    async def _fetch(self, keys: list[bytes], unchanged: list[If]) -> list[tuple[Entry | None, _Ttl]]:
+        try:
+            rows = await read(self._transport, keys, unchanged, self._fences)
+        except RefusedError as error:
+            if error.kind != "too-large" or len(keys) != 1:
+                raise
+            entry = await get(self._transport, keys[0], self._fences)
+            if unchanged:
+                await read(self._transport, [], [*unchanged, _is_unchanged(keys[0], entry)], self._fences)
+            return [(entry, error if entry else None)]
+        return [(to_entry(row) if row else None, to_ttl(row)) for row in rows]
 
     def _write(self, key: bytes, state: _State, operation: Op | None) -> None:
         self._check_open()
@@ -110,10 +132,10 @@ class AsyncTransaction:
             raise RuntimeError("the transaction ended when its function returned")
 
 
-async def transact(transport: Transport, function: Callable[[AsyncTransaction], Awaitable[T]], when: list[If]) -> T:
+async def transact(transport: Transport, function: Callable[[AsyncTransaction], Awaitable[T]], when: Conditions) -> T:
     deadline, runs = now() + transport.timeout, 0
     while now() < deadline:
-        txn = AsyncTransaction(transport)
+        txn = AsyncTransaction(transport, when)
         try:
             try:
                 value = await function(txn)
@@ -122,16 +144,16 @@ async def transact(transport: Transport, function: Callable[[AsyncTransaction], 
         except Exception as error:
             # Values from different moments can cause an exception that no real state would cause.
             if not txn._has_conflict and (
-                isinstance(error, ScatterError) or await commit(transport, [], txn._unchanged)
+                isinstance(error, ScatterError) or await commit(transport, [], txn._unchanged, fences=when)
             ):
                 raise
         else:
             if not txn._has_conflict:
                 writes = [operation or txn._states[key].rewrite(key) for key, operation in txn._writes.items()]
-                result = await commit(transport, writes, when + txn._unchanged)
+                result = await commit(transport, writes, when.steps + txn._unchanged, fences=when)
                 if result.failed is None:
                     return value
-                if result.failed < len(when):
+                if result.failed < len(when.steps):
                     raise ConditionFailedError(f"when[{result.failed}] is false")
         await runtime.sleep(backoff(runs))
         runs += 1

@@ -1,6 +1,7 @@
 """Sends requests with retries and failover, and decides whether a failed write may have been applied."""
 
 import math
+import os
 import ssl
 import uuid
 from collections.abc import Callable
@@ -11,6 +12,7 @@ from weakref import WeakValueDictionary
 
 from .._clock import CHECK_INTERVAL, AbandonedError, TimeLeft, backoff, now, unlimited
 from .._errors import RefusedError, UnavailableError, UnknownOutcomeError
+from .._fences import Conditions
 from .._replies import Failure, Reply
 from .._rows import milliseconds
 from .._servers import Server
@@ -84,7 +86,8 @@ class Transport:
         self.scheduler = runtime.Scheduler()
         self.pools = {server: Pool(server) for server in servers}
         self._dependants: WeakValueDictionary[int, Dependant] = WeakValueDictionary()
-        self._is_closed = False
+        # A server's master process may close the client before it forks the workers that use it.
+        self._closed_by: int | None = None
 
     def register(self, dependant: Dependant) -> None:
         """Makes a watch or session end when the client is closed."""
@@ -92,7 +95,7 @@ class Transport:
         self._check_open()
 
     async def aclose(self) -> None:
-        self._is_closed = True
+        self._closed_by = os.getpid()
         for reference in self._dependants.valuerefs():
             if dependant := reference():
                 dependant._on_client_closed()
@@ -106,20 +109,23 @@ class Transport:
             raise ValueError("the token must be one line of ASCII")
         return {"Authorization": f"Bearer {token}"} if token else {}
 
-    def fail_over(self, server: Server, failure: Failure, attempts: Attempts) -> None:
+    def fail_over(self, connection: Connection, failure: Failure, attempts: Attempts) -> None:
         """Chooses the server for the next attempt. Raises if a retry cannot help."""
         if not failure.is_retryable:
             raise failure.error
         attempts.failures += 1
+        server = connection.server
         successor = self.servers[(self.servers.index(server) + 1) % len(self.servers)]
         if failure.is_backpressure():
             attempts.refusals += 1
             if attempts.refusals % attempts.max_refusals == 0:
                 attempts.detour = successor
-        elif self.server == server:
-            self.server, attempts.detour = successor, None
-        elif attempts.detour:
-            attempts.detour = successor
+        else:
+            connection.note_failure()
+            if self.server == server:
+                self.server, attempts.detour = successor, None
+            elif attempts.detour:
+                attempts.detour = successor
         if isinstance(failure.error, ssl.SSLCertVerificationError):
             attempts.untrusted.add(server)
             if len(attempts.untrusted) == len(self.servers):
@@ -134,27 +140,33 @@ class Transport:
         headers: dict[str, str] | None = None,
         is_write: bool = False,
         limits: Limits | None = None,
+        fences: Conditions | None = None,
         attempts: Attempts | None = None,
         accept: Callable[[Reply], bool] = Reply.is_success,
     ) -> Reply:
-        """Repeats a request until it gets a reply that `accept` approves."""
-        is_ordinary, limits = limits is None, limits or Limits(self.timeout, self.attempt_timeout)
+        """Repeats a request until it gets a reply that `accept` approves, or one of the `fences` is lost."""
+        is_ordinary = limits is None
+        limits = limits or Limits(self.timeout, self.attempt_timeout, fences.time_left if fences else unlimited)
         deadline = max(now(), limits.wait_until) + limits.timeout
         # An attempt just before the deadline would turn a clean failure into an unknown outcome.
         last_start = deadline - min(1, limits.timeout / 10)
         attempts, cause = attempts or Attempts(), "no time was left"
+
+        def time_to_start() -> float:
+            return min(last_start - now(), limits.time_left())
+
         try:
             while True:
-                slot = self.scheduler.request_slot(last_start - now()) if is_ordinary else nullcontext(True)
+                slot = self.scheduler.request_slot(time_to_start) if is_ordinary else nullcontext(True)
                 async with slot as has_slot:
                     if is_ordinary:
                         self._check_open()
                     # The token function may be slow, so the clock is read after it.
                     fields, server = (headers or {}) | self.credentials(), attempts.detour or self.server
-                    if not has_slot or now() >= last_start or limits.time_left() <= 0:
+                    if not has_slot or time_to_start() <= 0:
                         break
-                    attempts.current = self.pools[server].take()
-                    outcome = await self._attempt(attempts.current, method, path, fields, body, limits, deadline)
+                    connection = attempts.current = self.pools[server].take()
+                    outcome = await self._attempt(connection, method, path, fields, body, limits, deadline)
                 if isinstance(outcome, Reply):
                     if accept(outcome):
                         return outcome
@@ -163,11 +175,13 @@ class Transport:
                 attempts.is_in_doubt |= is_write and outcome.may_have_applied
                 attempts.current = None
                 if not isinstance(outcome.error, AbandonedError):
-                    self.fail_over(server, outcome, attempts)
+                    self.fail_over(connection, outcome, attempts)
                 cause, retry_at = f"{server}: {outcome.error}", now() + outcome.retry_after + backoff(attempts.failures)
                 if retry_at >= last_start:
                     break
                 await sleep_until(retry_at, limits.time_left)
+            if fences:
+                fences.check()
             raise UnavailableError(f"no attempt succeeded within {limits.timeout:g} s ({cause})")
         except Exception as error:
             if attempts.is_in_doubt and not (isinstance(error, RefusedError) and error.kind in RECORDED_ERRORS):
@@ -208,5 +222,5 @@ class Transport:
             self.pools[server].give_back(connection)
 
     def _check_open(self) -> None:
-        if self._is_closed:
+        if self._closed_by == os.getpid():
             raise RuntimeError("the client is closed")

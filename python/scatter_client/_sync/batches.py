@@ -1,14 +1,15 @@
 # Generated from _async/batches.py by python/generate.py. Do not edit.
 # fmt: off
 # ruff: noqa: I001
-"""The requests that read or write several keys."""
+"""The requests that read or write keys."""
 
 import json
 from collections.abc import Iterable
 
-from .._errors import ConflictError, NotAppliedError, UnavailableError, UnknownOutcomeError
+from .._errors import ConflictError, NotAppliedError, RefusedError, UnavailableError, UnknownOutcomeError
+from .._fences import Conditions
 from .._replies import Reply
-from .._rows import Json, query, to_base64
+from .._rows import Data, Entry, Json, query, to_base64, to_text
 from .._steps import If, Op, Result
 from . import runtime
 from .transport import Attempts, Limits, Transport, idempotency_key
@@ -18,14 +19,20 @@ MAX_STEPS = 1000
 
 
 def commit(
-    transport: Transport, operations: Iterable[Op], when: Iterable[If], limits: Limits | None = None
+    transport: Transport,
+    operations: Iterable[Op],
+    when: Iterable[If],
+    limits: Limits | None = None,
+    fences: Conditions | None = None,
 ) -> Result:
     request = {"if": [step._json for step in when], "then": [step._json for step in operations], "else": []}
     if not any(request.values()):
         return Result(None, 0, [])
     is_write = any(step["op"] != "get" for step in request["then"])
     body, headers = json.dumps(request).encode(), idempotency_key() if is_write else None
-    response = transport.call("POST", "/v1/txn", body, headers=headers, is_write=is_write, limits=limits)
+    response = transport.call(
+        "POST", "/v1/txn", body, headers=headers, is_write=is_write, limits=limits, fences=fences
+    )
     try:
         reply = response.json()
         return Result(None if reply["succeeded"] else reply["failed"], reply.get("version", 0), reply["results"])
@@ -34,9 +41,22 @@ def commit(
         raise kind("the reply is incomplete or not from Scatter") from error
 
 
-def read(transport: Transport, keys: list[bytes], unchanged: Iterable[If] = ()) -> list[Json | None]:
+def get(transport: Transport, key: Data, fences: Conditions | None = None) -> Entry | None:
+    try:
+        reply = transport.call("GET", "/v1/kv/?" + query(key=key), fences=fences)
+    except RefusedError as error:
+        if error.kind == "key-not-found":
+            return None
+        raise
+    return Entry(to_text(key), reply.version(), reply.body)
+
+
+def read(
+    transport: Transport, keys: list[bytes], unchanged: Iterable[If] = (), fences: Conditions | None = None
+) -> list[Json | None]:
     """Returns the keys' rows at one moment at which the conditions hold, or raises `ConflictError`."""
-    result = commit(transport, [Op({"op": "get", "key_base64": to_base64(key)}) for key in keys], unchanged)
+    gets = [Op({"op": "get", "key_base64": to_base64(key)}) for key in keys]
+    result = commit(transport, gets, unchanged, fences=fences)
     if not result:
         raise ConflictError("a key that the transaction read has changed")
     return list(result.results)

@@ -4,18 +4,19 @@
 """The client's configuration and its public calls."""
 
 import ssl
-from collections.abc import Iterator, Callable, Iterable, Sequence
+from collections.abc import Iterator, Callable, Iterable
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Self, TypeVar
 
-from .._errors import ConditionFailedError, RefusedError
+from .._errors import ConditionFailedError, SessionLostConditionError
+from .._fences import Conditions
 from .._mirror import Mirror
 from .._rows import Data, Entry, query, to_bytes, to_entry, to_keys, to_text, to_ttl
 from .._servers import default_token, parse_servers
 from .._steps import If, Op, Owner, Result
 from .._watch import Event
-from .batches import commit, delete_prefix, read
+from .batches import commit, delete_prefix, get, read
 from .session import Session, open_session
 from .transaction import Transaction, transact
 from .transport import Transport
@@ -41,7 +42,7 @@ class Client:
 
     def __init__(
         self,
-        servers: str | Sequence[str] | None = None,
+        servers: str | Iterable[str] | None = None,
         *,
         token: str | Callable[[], str] = default_token,
         authority: str | Path | ssl.SSLContext | None = None,
@@ -63,13 +64,7 @@ class Client:
 
     def get(self, key: Data) -> Entry | None:
         """Reads a key linearizably. Returns None if it is absent."""
-        try:
-            reply = self._transport.call("GET", "/v1/kv/?" + query(key=key))
-        except RefusedError as error:
-            if error.kind == "key-not-found":
-                return None
-            raise
-        return Entry(to_text(key), reply.version(), reply.body)
+        return get(self._transport, key)
 
     def get_many(self, keys: Iterable[Data]) -> list[Entry | None]:
         """Reads up to 1,000 keys and 4 MiB at one moment. Returns an entry or None for each key, in order."""
@@ -106,13 +101,24 @@ class Client:
         return int(result.results[0]["number"])
 
     def _write(self, operation: Op, when: Iterable[If]) -> Result:
-        if result := self.commit([operation], when=when):
+        conditions = Conditions(when)
+        if result := commit(self._transport, [operation], conditions.steps, fences=conditions):
             return result
         raise ConditionFailedError(f"when[{result.failed}] is false")
 
     def commit(self, operations: Iterable[Op], *, when: Iterable[If] = ()) -> Result:
-        """Applies the operations atomically if all conditions hold. Otherwise the result is false."""
-        return commit(self._transport, operations, when)
+        """Applies the operations atomically if all conditions hold. Otherwise the result is false.
+
+        `lock.held` counts as false once its session may have ended, unless an attempt may have been applied.
+        """
+        conditions = Conditions(when)
+        try:
+            return commit(self._transport, operations, conditions.steps, fences=conditions)
+        except SessionLostConditionError:
+            # An iterator of operations can raise this error too.
+            if (failed := conditions.first_lost()) is None:
+                raise
+            return Result(failed, 0, [])
 
     def transact(self, function: Callable[[Transaction], T], *, when: Iterable[If] = ()) -> T:
         """Runs `function`, commits its writes, and returns its result. An exception discards the writes.
@@ -120,7 +126,7 @@ class Client:
         If a key that it read has changed, the function runs again, so it should have no side effects. At most one run
         commits. Raises `ConflictError` after the timeout, and `ConditionFailedError` if a condition is false.
         """
-        return transact(self._transport, function, list(when))
+        return transact(self._transport, function, Conditions(when))
 
     def scan(
         self,

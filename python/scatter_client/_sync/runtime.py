@@ -1,6 +1,5 @@
 """Waits and background work with threads. `_async/runtime.py` has the same names for asyncio."""
 
-import selectors
 import socket
 import threading
 import time
@@ -8,11 +7,11 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import TypeVar
 
-from .._clock import MAX_CLEANUP_WAIT
+from .._clock import MAX_CLEANUP_WAIT, TimeLeft
+from .._readiness import is_ready
 
 T = TypeVar("T")
 
-Mutex = threading.Lock
 INTERRUPTIONS = (KeyboardInterrupt,)
 CANCELLATIONS: tuple[type[BaseException], ...] = ()
 
@@ -25,6 +24,11 @@ class Event(threading.Event):
         self._cond = threading.Condition(threading.RLock())
 
 
+def new_mutex() -> AbstractContextManager[object]:
+    # A library of green threads may replace the class after the import.
+    return threading.Lock()
+
+
 def sleep(seconds: float) -> None:
     if seconds > 0:
         time.sleep(seconds)
@@ -35,14 +39,11 @@ def wait_for_event(event: Event, timeout: float) -> bool:
 
 
 def wait_for_socket(stream: socket.socket, to_write: bool, timeout: float) -> None:
-    # Unlike the default selector, poll needs no file descriptor of its own.
-    with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
-        selector.register(stream.fileno(), selectors.EVENT_WRITE if to_write else selectors.EVENT_READ)
-        selector.select(timeout)
+    is_ready(stream, to_write, timeout)
 
 
 class Scheduler:
-    def request_slot(self, _timeout: float) -> AbstractContextManager[bool]:
+    def request_slot(self, _time_left: TimeLeft) -> AbstractContextManager[bool]:
         """The program's threads already limit the concurrent requests."""
         return nullcontext(True)
 

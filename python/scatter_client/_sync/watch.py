@@ -132,7 +132,7 @@ class Watch(Generator[T, None, None]):
             return outcome
         self._disconnect()
         if not self._is_closed:
-            self._transport.fail_over(connection.server, outcome, self._attempts)
+            self._transport.fail_over(connection, outcome, self._attempts)
             self._retry_at = now() + outcome.retry_after + backoff(self._attempts.failures)
             if self._attempts.failures == 1:
                 log = logging.getLogger("scatter_client")
