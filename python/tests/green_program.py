@@ -3,9 +3,11 @@
 import importlib
 import os
 import signal
+import socket
 import sys
 import threading
 import time
+from contextlib import suppress
 
 library, order, first_server = sys.argv[1:]
 if order == "import first":
@@ -17,7 +19,7 @@ else:
 
 from concurrent.futures import ThreadPoolExecutor  # noqa: E402
 
-from scatter_client import Client, Transaction, UnknownOutcomeError  # noqa: E402
+from scatter_client import Client, Transaction, UnavailableError, UnknownOutcomeError  # noqa: E402
 
 
 def write_to_a_hung_server(client: Client) -> None:
@@ -29,6 +31,16 @@ def write_to_a_hung_server(client: Client) -> None:
         client.put("green/a", b"x" * (12 << 20))
     except UnknownOutcomeError as error:
         assert "too-large" in str(error), error
+
+
+def leave_a_silent_server() -> None:
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        server.listen()
+        for scheme in ("http", "https"):
+            silent = Client(f"{scheme}://127.0.0.1:{server.getsockname()[1]}", timeout=0.2)
+            with silent, suppress(UnavailableError):
+                silent.get("green/a")
 
 
 def close_a_watch(client: Client, pool: ThreadPoolExecutor) -> None:
@@ -59,5 +71,6 @@ def share_a_lock_and_a_transaction(client: Client, pool: ThreadPoolExecutor) -> 
 
 with Client(timeout=300, attempt_timeout=29) as client, ThreadPoolExecutor(3) as pool:
     write_to_a_hung_server(client)
+    leave_a_silent_server()
     close_a_watch(client, pool)
     share_a_lock_and_a_transaction(client, pool)

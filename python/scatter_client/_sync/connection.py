@@ -122,7 +122,9 @@ class Connection:
         if not self.is_inherited():
             with self._closing, suppress(OSError):
                 # The method of `SSLSocket` would also turn off encryption for the other thread.
-                socket.socket.shutdown(self._stream, socket.SHUT_RDWR)
+                stream = self._stream
+                with socket.fromfd(stream.fileno(), stream.family, stream.type) as duplicate:
+                    duplicate.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         with self._closing:
