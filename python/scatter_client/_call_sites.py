@@ -46,9 +46,8 @@ def only_asks(site: Site) -> bool:
         return False
     _, line, _, column = next(islice(site.code.co_positions(), site.offset // 2, None))
     parents = {child: node for node in ast.walk(tree) for child in ast.iter_child_nodes(node)}
-    node: ast.AST | None = next(
-        (it for it in _reads_of_held(tree) if (it.end_lineno, it.end_col_offset) == (line, column)), None
-    )
+    reads = (it for it in parents if isinstance(it, ast.Attribute) and it.attr == "held")
+    node: ast.AST | None = next((it for it in reads if (it.end_lineno, it.end_col_offset) == (line, column)), None)
     if node is None:
         return False
     is_flag = False
@@ -61,7 +60,7 @@ def only_asks(site: Site) -> bool:
             case ast.While():
                 return True
             case ast.If(body=body, orelse=orelse):
-                return is_flag and not any(map(_reads_of_held, body + orelse))
+                return is_flag and not any(_may_be_conditions(it) for step in body + orelse for it in ast.walk(step))
             case ast.IfExp() | ast.comprehension():
                 return False
             case _:
@@ -69,5 +68,9 @@ def only_asks(site: Site) -> bool:
         node = parents[node]
 
 
-def _reads_of_held(tree: ast.AST) -> list[ast.Attribute]:
-    return [node for node in ast.walk(tree) if isinstance(node, ast.Attribute) and node.attr == "held"]
+def _may_be_conditions(node: ast.AST) -> bool:
+    """Recognises a fence, and the values that programs use in place of one."""
+    match node:
+        case ast.Attribute(attr="held") | ast.List(elts=[]) | ast.Tuple(elts=[]) | ast.Constant(value=None):
+            return True
+    return False

@@ -44,10 +44,16 @@ def branched(lock: Lock, _: If) -> list[If]:
     return when
 
 
+def returned_early(lock: Lock, _: If) -> list[If]:
+    if not lock.held:
+        return []
+    return [lock.held]
+
+
 def from_an_attribute(_: Lock, fence: If) -> list[If]:
     job = SimpleNamespace(held=fence)
     if not job.held:
-        return []
+        return list[If]()
     return [fence]
 
 
@@ -74,7 +80,7 @@ IDIOMS: dict[str, Callable[[Lock, If], Any]] = {
     "any": lambda _, fence: [fence] if any([fence]) else [],
     "product": lambda _, fence: [fence] * bool(fence),
     "no source": eval("lambda lock, _: [lock.held] * bool(lock.held)"),
-} | {idiom.__name__: idiom for idiom in (appended, branched, from_an_attribute, in_a_loop_header)}
+} | {idiom.__name__: idiom for idiom in (appended, branched, returned_early, from_an_attribute, in_a_loop_header)}
 
 
 @contextmanager
