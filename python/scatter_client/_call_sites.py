@@ -52,20 +52,36 @@ def only_asks(site: Site) -> bool:
         return False
     is_flag = False
     while True:
-        match parents[node]:
+        match parent := parents[node]:
             case ast.UnaryOp(op=ast.Not()) | ast.Call(func=ast.Name(id="bool")):
                 is_flag = True
+            case ast.BoolOp() | ast.BinOp() | ast.Subscript() if _has_sequence_operand(parent):
+                return False
             case ast.BoolOp():
                 pass
             case ast.While():
                 return True
             case ast.If(body=body, orelse=orelse):
+                if any(_collects_a_fence(it) for it in ast.walk(parents[parent])):
+                    return False
                 return is_flag and not any(_may_be_conditions(it) for step in body + orelse for it in ast.walk(step))
             case ast.IfExp() | ast.comprehension():
                 return False
             case _:
                 return is_flag
-        node = parents[node]
+        node = parent
+
+
+def _has_sequence_operand(node: ast.AST) -> bool:
+    return any(isinstance(it, ast.List | ast.Tuple) for it in ast.iter_child_nodes(node))
+
+
+def _collects_a_fence(node: ast.AST) -> bool:
+    """Recognises the steps that build conditions one by one, which `continue` or `return` can skip."""
+    match node:
+        case ast.Yield(value=it) | ast.Call(func=ast.Attribute(attr="append"), args=[it]):
+            return isinstance(it, ast.Attribute) and it.attr == "held"
+    return False
 
 
 def _may_be_conditions(node: ast.AST) -> bool:

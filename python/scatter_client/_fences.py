@@ -64,7 +64,7 @@ class Fence(If):
             if only_asks(self._site):
                 return False
             raise loss
-        if operator == "and":
+        if operator == "and" and not only_asks(self._site):
             _dropped.set([self._tenure])
         return True
 

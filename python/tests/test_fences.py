@@ -63,6 +63,21 @@ def in_a_loop_header(lock: Lock, _: If) -> list[If]:
     return when
 
 
+def skipped(lock: Lock, _: If) -> list[If]:
+    when = []
+    for it in [lock]:
+        if not it.held:
+            continue
+        when.append(it.held)
+    return when
+
+
+def yielded(lock: Lock, _: If) -> Iterator[If]:
+    if not lock.held:
+        return
+    yield lock.held
+
+
 # Each idiom gets the lock, and a condition that was stored while the lock was held.
 IDIOMS: dict[str, Callable[[Lock, If], Any]] = {
     "if": lambda _, fence: [fence] if fence else [],
@@ -79,6 +94,11 @@ IDIOMS: dict[str, Callable[[Lock, If], Any]] = {
     "comprehension of locks": lambda lock, _: [it.held for it in [lock] if bool(it.held)],
     "any": lambda _, fence: [fence] if any([fence]) else [],
     "product": lambda _, fence: [fence] * bool(fence),
+    "product of held": lambda lock, _: [lock.held] * bool(lock.held),
+    "bool and or": lambda lock, _: bool(lock.held) and [lock.held] or [],
+    "index": lambda lock, _: ([], [lock.held])[bool(lock.held)],
+    "skipped": skipped,
+    "yielded": yielded,
     "no source": eval("lambda lock, _: [lock.held] * bool(lock.held)"),
 } | {idiom.__name__: idiom for idiom in (appended, branched, returned_early, from_an_attribute, in_a_loop_header)}
 
@@ -127,7 +147,23 @@ def test_questions_about_a_lost_lock_get_an_answer(client: Client) -> None:
         if not lock.held:
             seen.append("stepping down")
         seen += [bool(lock.held) and True, not lock.held]
+        assert not lock.held, "the test works in a rewritten assertion"
     assert seen == [1, "stepping down", False, True]
+
+
+def test_a_guard_before_a_fenced_write_gets_an_answer(client: Client) -> None:
+    with losable_lock(client) as (lock, lose):
+        for _ in range(2):
+            if not lock.held:
+                continue
+            assert client.add("rounds", when=[lock.held]) == 1
+            lose()
+
+
+def test_a_flag_does_not_affect_the_next_write(client: Client) -> None:
+    with client.session(1000) as session, session.lock("locks/a") as lock:
+        is_ready = bool(lock.held and session.id)
+        client.put("ready", str(is_ready), when=[If.absent("ready")])
 
 
 def test_a_write_is_refused_after_and_has_dropped_its_fence(client: Client) -> None:
