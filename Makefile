@@ -197,7 +197,7 @@ python-test: deps ## Tests the Python clients and their guides, with lost replie
 	@python=$$(scripts/python.sh python/tests/requirements.txt); \
 	    $(WITH_PROGRAMS) exec "$$python/python" -B -m pytest -q -p no:cacheprovider python/tests $(ARGS)
 
-recipes: deps ## Tests docs/how-to/coordination.md with curl, Python, and Chromium behind nginx; ARGS goes to pytest
+recipes: deps ## Tests the recipes of docs/how-to/coordination.md and spot-instances.md; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
 	@tools=$$(scripts/tools.sh nginx curl jq); NGINX=$$(head -n 1 <<<"$$tools") $(WITH_PROGRAMS) \
 	    exec scripts/browser.sh recipes/tests $(ARGS)
