@@ -56,7 +56,7 @@ async fn unusable_target_is_refused_before_the_cut() {
     let setup = Setup::new().await;
     fs::write(setup.path("file"), "").unwrap();
     setup.expect(1, "backup create file", "cannot create file/").await;
-    setup.inject("PUT /bucket", &[Problem(403, "AccessDenied")]);
+    setup.inject("PUT /bucket", &[Problem(403, "AccessDenied"); 2]);
     setup.expect(1, "backup create s3://bucket/t", "AccessDenied").await;
     for target in ["gs://bucket", "s3:/bucket", "s3://", "s3://bucket/a/../b", "t --keep 0", "''"] {
         setup.expect(2, &format!("backup create {target}"), "").await;

@@ -258,7 +258,7 @@ async fn chains_overlap_and_only_the_follower_deletes_them() {
 async fn follower_waits_for_an_upgrade_but_reports_a_wrong_setup() {
     let setup = Setup::new().await;
     finish(setup.spawn("export TMPDIR=absent", "backup follow t"), Some(1), "TMPDIR").await;
-    setup.inject("PUT /bucket", &[S3(403, "AccessDenied")]);
+    setup.inject("PUT /bucket", &[S3(403, "AccessDenied"); 2]);
     setup.expect(1, &format!("backup follow {BUCKET}"), "AccessDenied").await;
     setup.inject("POST /v1/cuts", &[Problem(503, "upgrade-incomplete")]);
     setup.inject(MARK, &[Problem(404, "unknown-path")]);

@@ -73,6 +73,8 @@ pub(crate) struct Mock {
     pub(crate) max_value_bytes: Option<usize>,
     pub(crate) objects: BTreeMap<String, Bytes>,
     pub(crate) has_object_lock: bool,
+    /// True if the bucket's policy denies uploads without `If-None-Match`.
+    pub(crate) demands_condition: bool,
     /// Each request as `METHOD URI IDEMPOTENCY_KEY OTHER_HEADERS BODY_START`.
     pub(crate) log: Vec<String>,
     /// Each fault hits the next request whose log line contains the text.
@@ -350,7 +352,14 @@ impl Mock {
     fn s3(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
         let name = head.uri.path().trim_start_matches("/bucket").trim_start_matches('/');
         let headers = [("etag", "\"1\""), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")];
+        let is_conditional = head.headers.get("if-none-match").is_some_and(|value| value == "*");
         match head.method.as_str() {
+            "PUT" if self.demands_condition && !is_conditional => {
+                return s3_error(403, "AccessDenied", "Access Denied");
+            }
+            "PUT" if is_conditional && self.objects.contains_key(name) => {
+                return s3_error(412, "PreconditionFailed", "the object exists");
+            }
             "PUT" if self.has_object_lock && !head.headers.contains_key("x-amz-checksum-sha256") => {
                 return s3_error(400, "InvalidRequest", "Object Lock needs Content-MD5 or an x-amz-checksum- header");
             }

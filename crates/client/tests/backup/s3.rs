@@ -1,6 +1,6 @@
 //! Backups in S3: outages, credentials and bucket configurations.
 
-use crate::backup::mock::Fault::{Disconnect, Problem, Proxy, S3};
+use crate::backup::mock::Fault::{Disconnect, LostReply, Problem, Proxy, S3};
 use crate::backup::{Setup, finish, sample};
 use scatter_tls::issue::{Authority, validity};
 use scatter_tls::{Mode, Port, Tls, TlsSettings};
@@ -91,12 +91,40 @@ async fn permanent_errors_are_explained_and_not_retried() {
     for (fault, message) in [
         (S3(301, "PermanentRedirect"), "AWS_REGION=eu-west-3"),
         (S3(400, "AuthorizationHeaderMalformed"), "AWS_REGION=eu-west-3"),
-        (S3(403, "AccessDenied"), "AccessDenied"),
         (S3(507, "StorageFull"), "StorageFull"),
     ] {
         setup.inject("PUT /bucket", &[fault]);
         setup.expect(1, CREATE, message).await;
     }
+    // The second request has `If-None-Match`. A server without that feature must not hide the cause.
+    for second in [S3(403, "AccessDenied"), S3(501, "NotImplemented")] {
+        setup.inject("PUT /bucket", &[S3(403, "AccessDenied"), second]);
+        setup.expect(1, CREATE, "AccessDenied").await;
+    }
+}
+
+#[tokio::test]
+async fn uploads_are_conditional_if_the_bucket_demands_it() {
+    let setup = Setup::new().await;
+    let conditional = || setup.requests("if-none-match").len();
+    setup.expect(0, CREATE, "").await;
+    assert_eq!(conditional(), 0);
+
+    setup.mock.lock().log.clear();
+    setup.mock.lock().demands_condition = true;
+    setup.mock.lock().has_object_lock = true;
+    setup.inject("00001-00000.jsonl.zst", &[LostReply]);
+    setup.inject("00002-00000.jsonl.zst", &[S3(409, "ConditionalRequestConflict")]);
+    setup.expect(0, CREATE, "deleted").await;
+    assert_eq!(setup.requests("PUT /bucket").len(), conditional() + 1);
+    setup.take_data();
+    setup.expect(0, "restore s3://bucket/t", "").await;
+    assert_eq!(setup.take_data(), sample());
+
+    // The second follower continues the chain of the first.
+    setup.follow_once("s3://bucket/chains").await;
+    setup.follow_once("s3://bucket/chains").await;
+    setup.expect(0, "backup verify s3://bucket/chains", "").await;
 }
 
 #[tokio::test]

@@ -50,7 +50,7 @@ fn build(bucket: &str, variables: &Variables) -> Result<Client, Box<dyn std::err
     let plain = builder.clone().build()?;
     let checksummed =
         builder.with_credentials(plain.credentials().clone()).with_checksum_algorithm(Checksum::SHA256).build()?;
-    Ok(Client { plain, checksummed, sends_checksums: has_defaults.into(), max_attempts })
+    Ok(Client { plain, checksummed, sends_checksums: has_defaults.into(), is_conditional: false.into(), max_attempts })
 }
 
 fn validate(variables: &Variables) -> Result<(), String> {

@@ -27,8 +27,14 @@ const USER_AGENT: &str = concat!("scatterctl/", env!("CARGO_PKG_VERSION"));
 
 const PERMANENT: HttpErrorKind = HttpErrorKind::InvalidRequest;
 /// The temporary errors that S3 and STS report with status 400 or 409.
-const TEMPORARY_CODES: [&str; 5] =
-    ["RequestTimeout", "IncompleteBody", "OperationAborted", "Throttling", "IDPCommunicationError"];
+const TEMPORARY_CODES: [&str; 6] = [
+    "RequestTimeout",
+    "IncompleteBody",
+    "OperationAborted",
+    "ConditionalRequestConflict",
+    "Throttling",
+    "IDPCommunicationError",
+];
 
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
