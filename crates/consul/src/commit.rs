@@ -7,9 +7,11 @@ use crate::routes::Call;
 use scatter_api::TxnRequest;
 use scatter_api::adapter::{RequestKind, malformed};
 use scatter_auth::{Authorized, Permission};
+use scatter_protocol::attributes::Lifetime;
 use scatter_protocol::ring::Key;
 use scatter_protocol::txn::{
-    Action, InvalidTransaction, MAX_TRANSACTION_BYTES, OpErrorKind, OpResult, Test, Transaction, TxnResult,
+    Action, InvalidTransaction, MAX_RELEASE_BYTES, MAX_TRANSACTION_BYTES, OpErrorKind, OpResult, Test, Transaction,
+    TxnResult,
 };
 use scatter_service::{Kind, Problem, WriteOutcome};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,12 +79,13 @@ impl Call<'_> {
                 && ops.iter().filter(|op| op.key == *key).map(|op| op.verb).eq([Verb::Set])
         };
         let reread = Vec::from_iter(before.keys().filter(|key| has_results && is_relaxed(key)).cloned());
+        let release_tests = release_tests(&plan, &before);
         let conditions = before.into_iter().map(|(key, entry)| match entry {
             _ if is_relaxed(&key) => (key, Test::Meta { meta: entry.unwrap_or_default().meta }),
             Some(entry) => (key, Test::Version { version: entry.modified.unwrap_or_default() }),
             None => (key, Test::Exists { exists: false }),
         });
-        let conditions = conditions.collect();
+        let conditions = conditions.chain(release_tests).collect();
         let then = reread.iter().map(|key| (key.clone(), Action::Get)).chain(std::mem::take(&mut plan.writes));
         let result = match self.transact(grant, conditions, then.collect()).await {
             Ok(result) if result.failed.is_some() => return Ok(None),
@@ -169,6 +172,23 @@ impl Call<'_> {
         let request = grant.derive(TxnRequest { transaction, owner, idempotency_key: None, deadline });
         self.host.transact(self.prioritized(request)).await
     }
+}
+
+/// Returns the conditions that let a plan run on full disks, if it only releases locks and deletes keys. The keys'
+/// versions imply them, but they show the leader how much the keys hold.
+fn release_tests(plan: &Plan, before: &State) -> Vec<(Key, Test)> {
+    let mut tests = Vec::new();
+    for (key, action) in plan.writes.iter().filter(|(_, action)| **action != Action::Delete) {
+        let unbinds = matches!(action.lifetime(), Some(Lifetime::Unbound { .. }));
+        let held = before.get(key).and_then(Option::as_ref).filter(|entry| entry.session.is_some());
+        let Some(held) = held.filter(|_| unbinds && action.value_bytes() <= MAX_RELEASE_BYTES) else {
+            return Vec::new();
+        };
+        tests.push((key.clone(), Test::Meta { meta: held.meta.clone() }));
+        let value = held.value.clone().filter(|value| Some(value) == action.value());
+        tests.extend(value.map(|value| (key.clone(), Test::Value { value })));
+    }
+    tests
 }
 
 fn entry(result: OpResult) -> Option<Entry> {

@@ -20,7 +20,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-/// The maximum number of operations in a transaction. Each needs at most four native steps.
+/// The maximum number of operations in a transaction. Each needs at most five native steps.
 const MAX_OPS: usize = 128;
 
 /// A transaction with more operations does not count as a lock release.

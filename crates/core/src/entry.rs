@@ -3,7 +3,7 @@
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::Command;
 use crate::cut::CutCommand;
-use crate::txn::TxnCommand;
+use crate::txn::{Part, TxnCommand};
 use crate::types::Version;
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
@@ -113,8 +113,8 @@ impl EntryKind {
 pub enum DiskSpace {
     /// The disk accepts only internal entries ([`EntryKind::uses_reserve`]).
     Reserve,
-    /// The disk accepts internal entries, and client commands that only delete keys. Users can therefore still free
-    /// space.
+    /// The disk accepts internal entries, and client commands that only delete keys or release locks. Users can
+    /// therefore still free space.
     Removals,
     /// The disk accepts all entries.
     #[default]
@@ -127,11 +127,18 @@ impl DiskSpace {
     /// Returns true if the disk accepts this encoded command.
     #[must_use]
     pub fn admits_command(self, command: &Bytes) -> bool {
+        self.admits_command_with(command, true)
+    }
+
+    /// Like [`Self::admits_command`], for a node that may treat [releases](Part::is_release) as ordinary writes.
+    pub(crate) fn admits_command_with(self, command: &Bytes, admits_releases: bool) -> bool {
         match self {
             Self::Enough => true,
             Self::Removals if CutCommand::is_encoded_in(command) || CutCommand::is_batched(command) => true,
             Self::Removals if TxnCommand::is_encoded_in(command) => {
-                TxnCommand::from_all(command.clone()).is_ok_and(|command| command.needs_little_space())
+                TxnCommand::from_all(command.clone()).is_ok_and(|command| {
+                    command.needs_little_space() || admits_releases && command.part().is_some_and(Part::is_release)
+                })
             }
             Self::Removals => Command::from_all(command.clone()).is_ok_and(|command| command.operation.only_removes()),
             Self::Reserve => false,
@@ -141,7 +148,12 @@ impl DiskSpace {
     /// Returns true if the disk accepts this entry.
     #[must_use]
     pub fn admits(self, entry: &Entry) -> bool {
-        let admits_all = |commands: Vec<Bytes>| commands.iter().all(|command| self.admits_command(command));
+        self.admits_with(entry, true)
+    }
+
+    /// Like [`Self::admits`], for a node that may treat [releases](Part::is_release) as ordinary writes.
+    pub(crate) fn admits_with(self, entry: &Entry, admits_releases: bool) -> bool {
+        let admits_all = |all: Vec<Bytes>| all.iter().all(|command| self.admits_command_with(command, admits_releases));
         self == Self::Enough || entry.kind.uses_reserve() || Vec::from_all(entry.body.clone()).is_ok_and(admits_all)
     }
 }

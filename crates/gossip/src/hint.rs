@@ -35,6 +35,8 @@ impl Flags {
     const PREFERS_OWN_ZONE: Self = Self(1 << 8);
     /// The node prefers another zone for leaders.
     const PREFERS_OTHER_ZONE: Self = Self(1 << 9);
+    /// The node accepts lock releases on a low disk. Release 0.4.0 treats them as ordinary writes.
+    pub const ADMITS_RELEASES: Self = Self(1 << 10);
 
     /// The bits from this position upwards hold the node's feature level minus `FeatureLevel::FIRST`.
     const LEVEL_BIT: u32 = 16;

@@ -26,6 +26,12 @@ impl Gossip {
         live.filter_map(Node::settings_report).map(|report| report.settings.drift_ppm).max()
     }
 
+    /// Returns true if every node that is not down has announced `flags` since its last start.
+    #[must_use]
+    pub fn all_announce(&self, flags: Flags) -> bool {
+        self.nodes().all(|node| node.state() == State::Down || node.announces(flags))
+    }
+
     /// Returns the member sets of known groups, for [`scatter_core::policy::Host::member_sets`].
     #[must_use]
     pub fn member_sets(&self) -> Vec<Vec<NodeId>> {
@@ -123,6 +129,18 @@ mod tests {
             gossip.set_profile(NOW, Profile { flags: Flags::DRAINING, ..Profile::default() }).unwrap();
             learn_profile(&mut gossip, 1);
             assert_eq!(choices(&gossip), [Some(zone_choice), Some(ZoneChoice::Unset)]);
+        }
+    }
+
+    #[test]
+    fn a_restarted_peer_must_announce_its_flags_again() {
+        let mut gossip = engine();
+        gossip.set_profile(NOW, Profile { flags: Flags::HOSTS.with(Flags::USAGE), ..Profile::default() }).unwrap();
+        for boot in [1, 2] {
+            observe_peer(&mut gossip, boot);
+            assert!(!gossip.all_announce(Flags::HOSTS));
+            learn_profile(&mut gossip, boot);
+            assert!(gossip.all_announce(Flags::HOSTS) && !gossip.all_announce(Flags::USAGE));
         }
     }
 

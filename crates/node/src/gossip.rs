@@ -179,6 +179,7 @@ impl GossipState {
         let mut flags =
             Flags::USAGE.with(Flags::DELAY_PROBES).with(Flags::HOSTS).with(Flags::SETTINGS).with_level(own.level);
         for (flag, set) in [
+            (Flags::ADMITS_RELEASES, true),
             (Flags::DRAINING, own.draining),
             (Flags::STOPPING, own.stopping),
             (Flags::FULL, own.full),

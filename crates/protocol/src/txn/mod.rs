@@ -26,6 +26,7 @@
 mod coordinator;
 mod messages;
 mod part;
+mod release;
 mod transaction;
 mod vote;
 
@@ -35,6 +36,7 @@ pub use messages::{
     TxnCommand, TxnId, TxnOutcome, TxnRequest, Verdict,
 };
 pub use part::{KeySteps, Part, Step, StepKind};
+pub use release::MAX_RELEASE_BYTES;
 pub use transaction::{
     Action, Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction,
 };

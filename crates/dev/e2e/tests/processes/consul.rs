@@ -2,6 +2,7 @@
 
 mod clients;
 mod errors;
+mod full_disk;
 
 use crate::scans::split_at;
 use crate::waiting::{reply, wait_for_waiters};

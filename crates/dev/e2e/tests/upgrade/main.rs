@@ -2,6 +2,7 @@
 //! the released executables.
 
 mod follower;
+mod full_disk;
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::cuts::{Cut, expect_status};
