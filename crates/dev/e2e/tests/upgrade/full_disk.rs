@@ -3,6 +3,7 @@
 use crate::{CURRENT, RELEASED, replace_node};
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries, text};
 use scatter_e2e::http::{self, Request};
+use scatter_e2e::operator::Operator;
 use scatter_e2e::{ports, small_disk, wait};
 
 #[test]
@@ -13,18 +14,20 @@ fn a_lock_is_released_on_full_disks_only_after_the_upgrade() {
     small_disk::share(&disk, &mut cluster);
     let port = ports::reserve().expect("a port");
     cluster.nodes[0].set("consul.listen", &port.address.to_string());
-    // The old node never leads, so a new node decides on the release.
     cluster.nodes[2].set_executable(RELEASED("scatter-node"));
-    cluster.nodes[2].set("consensus.election_min_ms", "20000");
-    cluster.nodes[2].set("consensus.election_max_ms", "30000");
     cluster.start_all();
+    let operator = Operator { admin: cluster.start_admin() };
     let put = |path: &str| Request::new("PUT", &format!("/v1/{path}")).call(port.address).expect("a reply");
     wait::until_true("Consul keys can be written", || put("kv/ready").status == 200);
     let session = text(&put("session/create").json()["ID"]);
     assert_eq!(put(&format!("kv/lock?acquire={session}")).text(), "true");
     put_with_retries(cluster.nodes[0].http, "waste", b"1");
     small_disk::make_low(&disk, &cluster);
-    assert_ne!(cluster.leader(), 2);
+    let transfer = format!(r#"{{"to":"{}"}}"#, cluster.nodes[0].id());
+    wait::until_true("a new node leads", || {
+        let _ = operator.try_operation(&cluster.group().0, "transfer-leader", &transfer);
+        cluster.leader() == 0
+    });
 
     // The old node would refuse the entry, and could then accept no later delete.
     let release = format!("kv/lock?release={session}");
