@@ -152,7 +152,8 @@ impl DiskSpace {
     }
 
     /// Like [`Self::admits`], for a node that may treat [releases](Part::is_release) as ordinary writes.
-    pub(crate) fn admits_with(self, entry: &Entry, admits_releases: bool) -> bool {
+    #[must_use]
+    pub fn admits_with(self, entry: &Entry, admits_releases: bool) -> bool {
         let admits_all = |all: Vec<Bytes>| all.iter().all(|command| self.admits_command_with(command, admits_releases));
         self == Self::Enough || entry.kind.uses_reserve() || Vec::from_all(entry.body.clone()).is_ok_and(admits_all)
     }

@@ -26,10 +26,14 @@ impl Gossip {
         live.filter_map(Node::settings_report).map(|report| report.settings.drift_ppm).max()
     }
 
-    /// Returns true if every node that is not down has announced `flags` since its last start.
+    /// Returns true if every node has announced `flags` since its last start. A node that is down can return, so its
+    /// last known profile counts.
     #[must_use]
     pub fn all_announce(&self, flags: Flags) -> bool {
-        self.nodes().all(|node| node.state() == State::Down || node.announces(flags))
+        self.nodes().all(|node| match node.state() {
+            State::Down => node.profile().is_none_or(|profile| profile.flags.has(flags)),
+            _ => node.announces(flags),
+        })
     }
 
     /// Returns the member sets of known groups, for [`scatter_core::policy::Host::member_sets`].
@@ -142,6 +146,8 @@ mod tests {
             learn_profile(&mut gossip, boot);
             assert!(gossip.all_announce(Flags::HOSTS) && !gossip.all_announce(Flags::USAGE));
         }
+        gossip.nodes.observe(&Identity::new(PEER, 2, "b:1"), 0, State::Down, NOW, Duration::ZERO);
+        assert!(gossip.all_announce(Flags::HOSTS) && !gossip.all_announce(Flags::USAGE));
     }
 
     #[test]

@@ -172,6 +172,7 @@ impl World {
         let level = self.update_common_level();
         if let Some(process) = &mut self.hosts[host].process {
             process.node.note_cluster_level(level);
+            process.node.note_all_admit_releases(true);
         }
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         let seeking: Vec<GroupId> = process.node.seeking_neighbours().collect();
