@@ -203,7 +203,7 @@ python-released: deps ## Runs earlier releases' Python tests and examples agains
 	@python=$$(scripts/python.sh python/tests/requirements.txt); \
 	    $(WITH_PROGRAMS) exec "$$python/python" -B python/released.py $(RELEASE) $(ARGS)
 
-recipes: deps ## Tests docs/how-to/coordination.md with curl, Python, and Chromium behind nginx; ARGS goes to pytest
+recipes: deps ## Tests the recipes of docs/how-to/coordination.md and spot-instances.md; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
 	@tools=$$(scripts/tools.sh nginx curl jq); NGINX=$$(head -n 1 <<<"$$tools") $(WITH_PROGRAMS) \
 	    exec scripts/browser.sh recipes/tests $(ARGS)
