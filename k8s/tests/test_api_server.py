@@ -107,6 +107,15 @@ class Namespace:
         """Returns the UID of each pod, by name."""
         return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in self.get("pods")}
 
+    def mark_nodes_ready(self) -> None:
+        """Reports three node pods as ready, as a kubelet would."""
+        assert_eventually(lambda: self.sizes()["node"], 3)
+        status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+        for number in range(3):
+            path = f"/api/v1/namespaces/{self.name}/pods/scatter-node-{number}/status"
+            self.server.request("PATCH", path, {"status": status})
+        assert_eventually(lambda: self.get("statefulsets", APPS)[0]["status"].get("readyReplicas"), 3)
+
     def sizes(self) -> dict[str, int]:
         """Returns the number of pods of each component."""
         return Counter(pod["metadata"]["labels"]["app.kubernetes.io/component"] for pod in self.get("pods"))
@@ -259,12 +268,31 @@ def test_pods_can_be_replaced_by_hand(helm: str, server: ApiServer) -> None:
     """Follows the steps for a broken cluster in docs/how-to/kubernetes.md."""
     namespace = Namespace(server, helm)
     namespace.deploy("install", PRODUCTION_VALUES)
+    namespace.mark_nodes_ready()
     for strategy in ("OnDelete", "RollingUpdate"):
         option = f"--set=node.merge.StatefulSet.spec.updateStrategy.type={strategy}"
         namespace.deploy("upgrade", PRODUCTION_VALUES, option)
         assert namespace.get("statefulsets", APPS)[0]["spec"]["updateStrategy"]["type"] == strategy
     # This upgrade restarts no node. A job would time out, because no kubelet runs it.
     namespace.helm("upgrade", "scatter", str(CHART), "--reuse-values", "--timeout=30s")
+
+
+@pytest.mark.parametrize("helm", ["HELM3", "HELM"])
+def test_the_check_follows_the_state_of_the_rollout(helm: str, server: ApiServer) -> None:
+    namespace = Namespace(server, helm)
+
+    def upgrade(change: str, *options: str) -> str:
+        value = f"--set=node.podAnnotations.change={change}"
+        return namespace.helm("upgrade", "scatter", str(CHART), "--reuse-values", value, *options)
+
+    namespace.deploy("install", PRODUCTION_VALUES)
+    assert "name: scatter-ok-to-stop" not in upgrade("a", "--dry-run=server")
+    namespace.mark_nodes_ready()
+    plan = upgrade("a", "--dry-run=server")
+    assert "name: scatter-ok-to-stop" in plan
+    assert "--rollout-in-progress" not in plan
+    upgrade("a", "--no-hooks")
+    assert "--rollout-in-progress" in upgrade("b", "--dry-run=server")
 
 
 def test_force_conflicts_overrides_manual_scaling(server: ApiServer) -> None:

@@ -24,6 +24,19 @@ def test_the_pod_sees_the_volume_as_its_node_does(version: str, image: str) -> N
     assert not nodes["selector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
 
 
+def test_the_pod_has_the_merged_security_context_of_its_node() -> None:
+    patch = {
+        "securityContext": {"runAsUser": 1000, "fsGroup": None, "seLinuxOptions": {"level": "s0:c1,c2"}},
+        "containers": [{"name": "node", "securityContext": {"runAsGroup": 2000}}],
+    }
+    merge = {"StatefulSet": {"spec": {"template": {"spec": patch}}}}
+    found = objects(Values({"maintenance": REVIVE, "node": {"merge": merge}}))
+    pod = only(found, "Pod", "maintenance")["spec"]
+    node = only(found, "StatefulSet", "node")["spec"]["template"]["spec"]
+    assert pod["securityContext"] == node["securityContext"]
+    assert pod["containers"][0]["securityContext"] == node["containers"][0]["securityContext"]
+
+
 def test_the_pod_needs_a_node_and_joins_no_release() -> None:
     assert "scatter-maintenance" not in str(objects(Values()))
     with pytest.raises(RenderError, match=r"needs maintenance\.pod"):

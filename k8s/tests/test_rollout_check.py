@@ -20,6 +20,14 @@ def production(values: Object) -> Values:
     return Values(merge_values(PRODUCTION_VALUES, values))
 
 
+def running(values: Object, changes: Object | None = None) -> list[Object]:
+    """Returns a release whose nodes are ready and up to date, apart from the `changes` to its StatefulSet."""
+    status = {"observedGeneration": 2, "replicas": 3, "readyReplicas": 3, "updatedReplicas": 3}
+    state = merge_values({"metadata": {"generation": 2}, "status": status}, changes or {})
+    found = objects(production(values))
+    return [merge_values(item, state) if item["kind"] == "StatefulSet" else item for item in found]
+
+
 def checks(found: list[Object]) -> list[Object]:
     return [item for item in found if item["metadata"]["name"] == "scatter-ok-to-stop"]
 
@@ -44,7 +52,35 @@ def checks(found: list[Object]) -> list[Object]:
 def test_only_restarts_that_can_pass_are_checked(
     *, before: Object, after: Object, is_checked: bool, tmp_path: Path
 ) -> None:
-    assert bool(checks(objects_after(objects(production(before)), production(after), tmp_path))) == is_checked
+    assert bool(checks(objects_after(running(before), production(after), tmp_path))) == is_checked
+
+
+def strategy(fields: Object, updated: int) -> Object:
+    return {"spec": {"updateStrategy": fields}, "status": {"updatedReplicas": updated}}
+
+
+@pytest.mark.parametrize(
+    ("state", "is_refused"),
+    [
+        ({}, False),
+        # All nodes are ready between two restarts.
+        ({"status": {"updatedReplicas": 2}}, True),
+        ({"status": {"replicas": 2, "readyReplicas": 2, "updatedReplicas": 0}}, True),
+        ({"metadata": {"generation": 3}}, True),
+        # The job can wait for the last pod, because no other will stop.
+        ({"status": {"readyReplicas": 2}}, False),
+        (strategy({"type": "OnDelete"}, 0), False),
+        (strategy({"rollingUpdate": {"partition": 2}}, 1), False),
+        (strategy({"rollingUpdate": {"partition": 1}}, 1), True),
+    ],
+)
+def test_the_check_refuses_during_a_rollout(*, state: Object, is_refused: bool, tmp_path: Path) -> None:
+    (job,) = checks(objects_after(running({}, state), production(RESTART), tmp_path))
+    assert ("--rollout-in-progress" in job["spec"]["template"]["spec"]["containers"][0]["args"]) == is_refused
+
+
+def test_a_failed_installation_can_be_corrected(tmp_path: Path) -> None:
+    assert not checks(objects_after(running({}, {"status": {"readyReplicas": 0}}), production(RESTART), tmp_path))
 
 
 def test_full_volumes_can_be_expanded(tmp_path: Path) -> None:
@@ -61,7 +97,7 @@ def test_the_values_decide_without_a_cluster() -> None:
 def test_the_check_asks_the_running_admin_server_before_a_drain(tmp_path: Path) -> None:
     patch = {"spec": {"template": {"spec": {"containers": [{"name": "drain", "workingDir": "/"}]}}}}
     after = production({**PERMISSIVE, "ctl": {"merge": {"Job": patch}}})
-    (job,) = checks(objects_after(objects(production(UNPROTECTED)), after, tmp_path))
+    (job,) = checks(objects_after(running(UNPROTECTED), after, tmp_path))
     assert job["metadata"]["annotations"].items() >= {("helm.sh/hook", "pre-upgrade"), ("helm.sh/hook-weight", "-1")}
     (container,) = job["spec"]["template"]["spec"]["containers"]
     assert container["args"] == ["ok-to-stop", "--any", "--wait", "--timeout=2m"]

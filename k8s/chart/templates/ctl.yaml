@@ -18,7 +18,8 @@ data: {nodes: "{{ int .Values.node.replicas }}"}
 Refuses an upgrade that restarts nodes unless any one node may stop. A StatefulSet ignores the disruption budget, and
 waits only for the pods that it has already replaced.
 
-Rollbacks and upgrades that restart no node are not checked, so they can repair a cluster or renew its tokens.
+Rollbacks and upgrades that restart no node are not checked, so they can repair a cluster or renew its tokens. Neither
+is a release without a ready node, such as a failed installation, because it has no service to lose.
 */}}
 {{- define "scatter.ctl.okToStop" -}}
 {{- /* Groups with fewer than three voters never pass, and the images before 0.4.0 lack the command. */}}
@@ -30,13 +31,28 @@ Rollbacks and upgrades that restart no node are not checked, so they can repair 
 {{- $hasAdmin := fromJson (include "scatter.found" (list . "Service" (print $name "-admin"))) }}
 {{- $nodes := fromJson (include "scatter.found" (list . "StatefulSet" (print $name "-node"))) }}
 {{- $restarts := ne (dig "metadata" "annotations" "scatter.internal/pods" "" $nodes) (include "scatter.node.podsHash" .) }}
-{{- if or (not $isDeployed) (and $hasAdmin $restarts (ge (int (dig "spec" "replicas" 0 $nodes)) 3)) }}
+{{- $isServing := gt (int (dig "status" "readyReplicas" 0 $nodes)) 0 }}
+{{- if or (not $isDeployed) (and $hasAdmin $restarts $isServing (ge (int (dig "spec" "replicas" 0 $nodes)) 3)) }}
 {{- /* The check precedes the drain, so that a refusal leaves no node drained. */}}
 {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-weight" "-1" }}
 {{- $arguments := list "ok-to-stop" "--any" "--wait" (print "--timeout=" .Values.node.okToStop.timeout) }}
+{{- /* The job refuses, and not the template, because `--no-hooks` must skip the refusal. */}}
+{{- if include "scatter.ctl.isRollingOut" $nodes }}{{ $arguments = append $arguments "--rollout-in-progress" }}{{ end }}
 {{- include "scatter.ctl.hook" (list . "ok-to-stop" $hook .Values.security.running $arguments) }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/*
+Not empty if the controller may still stop a pod of this StatefulSet. A new template would start again at the highest
+ordinal while that pod is down. The cluster's health cannot show this, because all nodes are up between two restarts.
+*/}}
+{{- define "scatter.ctl.isRollingOut" -}}
+{{- $outdated := sub (dig "status" "replicas" 0 .) (dig "status" "updatedReplicas" 0 .) }}
+{{- $exempt := int (dig "spec" "updateStrategy" "rollingUpdate" "partition" 0 .) }}
+{{- $isStatusStale := gt (int (dig "metadata" "generation" 0 .)) (int (dig "status" "observedGeneration" 0 .)) }}
+{{- $isAutomatic := ne (dig "spec" "updateStrategy" "type" "" .) "OnDelete" }}
+{{- if and $isAutomatic (or $isStatusStale (gt $outdated $exempt)) }}true{{ end }}
 {{- end }}
 
 {{/*

@@ -11,12 +11,19 @@
 {{- /* Another image may run beside the node, so it does not request a node's resources. */}}
 {{- $container := fromYaml (include "scatter.container" (list . (empty $values.image | ternary "node" "ctl"))) }}
 {{- with $values.image }}{{ $_ := set $container "image" . }}{{ end }}
+{{- /* The files belong to the node's user and SELinux level, which `node.merge` may set. */}}
+{{- $node := (fromJson (include "scatter.node.merged" .)).spec.template.spec }}
+{{- $pod := omit (fromYaml (include "scatter.podSpec" (list . "node"))) "affinity" }}
+{{- $_ := set $pod "securityContext" ($node.securityContext | default dict) }}
+{{- range $node.containers }}
+{{- if eq .name "node" }}{{ $_ := set $container "securityContext" (.securityContext | default dict) }}{{ end }}
+{{- end }}
 {{- $dataDir := (fromYaml (include "scatter.node.settings" .)).node.data_dir }}
 apiVersion: v1
 kind: Pod
 metadata: {{ include "scatter.metadata" (list . "maintenance" (print (include "scatter.name" .) "-maintenance") dict) | nindent 2 }}
 spec:
-  {{- omit (fromYaml (include "scatter.podSpec" (list . "node"))) "affinity" | toYaml | nindent 2 }}
+  {{- toYaml $pod | nindent 2 }}
   # A running node keeps its volume attached to its host.
   affinity:
     podAffinity:

@@ -9,11 +9,16 @@
 {{- toYaml $nodes }}
 {{- end }}
 
-{{/* A hash of the fields whose change restarts nodes. The API server adds defaults, so they cannot be compared. */}}
-{{- define "scatter.node.podsHash" -}}
+{{/* The StatefulSet with `node.merge` applied, as JSON. */}}
+{{- define "scatter.node.merged" -}}
 {{- $nodes := fromYaml (include "scatter.node.workload" .) }}
 {{- include "scatter.overlay" (list $nodes (.Values.node.merge.StatefulSet | default dict)) }}
-{{- pick $nodes.spec "template" "updateStrategy" | toJson | sha256sum }}
+{{- toJson $nodes }}
+{{- end }}
+
+{{/* A hash of the fields whose change restarts nodes. The API server adds defaults, so they cannot be compared. */}}
+{{- define "scatter.node.podsHash" -}}
+{{- pick (fromJson (include "scatter.node.merged" .)).spec "template" "updateStrategy" | toJson | sha256sum }}
 {{- end }}
 
 {{- define "scatter.node.workload" -}}

@@ -4,7 +4,7 @@
 # The nodes always use three hosts or more, so that no host has a majority of them. The fourth host lets you drain one.
 # Use five hosts if volumes cannot move between them. Before you apply a change that restarts the nodes, run
 #
-#   scatterctl ok-to-stop --any --wait
+#   kubectl rollout status statefulset/scatter-node && scatterctl ok-to-stop --any --wait
 #
 # TLS and tokens are required. Install cert-manager, and create the users as follows. Of the generated files, commit
 # only auth.toml.

@@ -76,8 +76,8 @@ def upgrade(release: Release) -> None:
         good = max(int(item["metadata"]["labels"]["version"]) for item in release.get("secrets", REVISIONS)["items"])
         release.upgrade("node.config.storage.segment_bytes=1")
         until("the pod reports the setting", lambda: "segment_bytes" in str(release.get("pod", NODES[2])["status"]))
-        with fails_with("not ok to stop"):
-            release.upgrade("node.config.log.level=debug", "node.okToStop.timeout=20s")
+        with fails_with("not ok to stop: an earlier rollout"):
+            release.upgrade("node.config.log.level=debug")
         release.helm("rollback", str(good))
         release.wait_ready()
     assert {name for name, _ in before.items() - release.containers().items()} == {NODES[2]}
