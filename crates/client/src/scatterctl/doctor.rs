@@ -17,6 +17,7 @@ mod restore_points;
 mod ring_size;
 mod seeds;
 mod timeouts;
+mod write_floor;
 
 use crate::admin_api::{list, query};
 use crate::connections::Connections;
@@ -188,6 +189,7 @@ async fn examine(
     seeds::check(&health, notes);
     ring_size::check(groups, notes);
     lifetimes::check(&ring, statuses, notes);
+    write_floor::check(&ring, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let counts = format!(

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The notes of `scatterctl doctor` that a small cluster may have after it has recovered from a fault.
-const HARMLESS_NOTES: [&str; 4] = ["repeated_elections", "few_nodes", "balancing", "wide_range"];
+const HARMLESS_NOTES: [&str; 5] = ["repeated_elections", "few_nodes", "balancing", "wide_range", "write_floor"];
 
 /// A client of one admin server.
 #[derive(Clone, Copy, Debug)]

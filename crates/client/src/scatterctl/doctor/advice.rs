@@ -368,6 +368,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl groups",
     ),
     (
+        "write_floor",
+        "A shrunken group survives more deaths in a row, but the loss of that many disks can lose writes.",
+        "For more copies, raise `policy.min_size` on all nodes: 5 means three disks. Check the group sizes:",
+        "scatterctl groups",
+    ),
+    (
         "degraded_node",
         "Other nodes take over its leaderships and reads. If one of them fails, requests become slow.",
         "The node gets work back after it has recovered. If it stays slow, see whether its replicas can move:",

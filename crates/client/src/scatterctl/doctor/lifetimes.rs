@@ -97,7 +97,7 @@ fn demotion_floor(nodes: &[Value]) -> Option<usize> {
 
 /// Counts the distinct sets of voters by their size. Groups with the same voters fail together. Learners count up to
 /// the target size, because the model already covers the time for which a group is shrunken.
-fn voter_sets(ring: &Value, live_nodes: usize) -> BTreeMap<usize, usize> {
+pub(super) fn voter_sets(ring: &Value, live_nodes: usize) -> BTreeMap<usize, usize> {
     let target = usize::deserialize(&ring["target_size"]).unwrap_or(0).min(live_nodes);
     let (mut seen, mut counts) = (BTreeSet::new(), BTreeMap::new());
     for group in list(ring, "groups") {
