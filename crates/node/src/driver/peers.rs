@@ -3,7 +3,7 @@
 use super::Driver;
 use crate::events::Event;
 use crate::gossip::GossipState;
-use crate::transport::MAX_UNUSED_ADDRESSES;
+use crate::transport::{MAX_UNUSED_ADDRESSES, Presence};
 use bytes::Bytes;
 use rand::seq::IteratorRandom as _;
 use scatter_core::Input;
@@ -13,8 +13,8 @@ use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::time::Instant;
 use scatter_core::types::{ClusterId, NodeId};
 use scatter_wire::{Channel, Identity, NodeInfo, NodeState, RefusedReason};
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::{Cell, LazyCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -162,6 +162,21 @@ impl Driver {
             Some(NodeInfo { peer_address: socket.to_string(), ..info.clone() })
         };
         nodes.iter().filter(|info| info.peer_address.parse::<SocketAddr>().is_err()).filter_map(resolve).collect()
+    }
+
+    /// Returns the broken links. A peer is gone once it is in no local group, and gossip has forgotten it or has seen
+    /// it stop during a drain. Any other dead peer may run behind a partition.
+    pub(super) fn review_links(&self, nodes: &[NodeInfo]) -> BTreeMap<NodeId, String> {
+        let Some(transport) = &self.transport else { return BTreeMap::new() };
+        let Some(gossip) = &self.gossip else { return transport.review_links(|_| Presence::Silent) };
+        let (states, departed) = (BTreeMap::from_iter(nodes.iter().map(|it| (it.node, it.state))), gossip.departed());
+        let members = LazyCell::new(|| BTreeSet::from_iter(self.node.members().map(|(member, _)| member.node)));
+        transport.review_links(|node| match states.get(&node) {
+            Some(state) if *state != NodeState::Dead => Presence::Running,
+            Some(_) if !departed.contains(&node) => Presence::Silent,
+            _ if members.contains(&node) => Presence::Silent,
+            _ => Presence::Gone,
+        })
     }
 
     /// Probes a random node that gossip reports as alive.

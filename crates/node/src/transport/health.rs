@@ -12,10 +12,8 @@ use std::time::{Duration, Instant};
 /// Connection attempts are reported once they have failed for this long.
 const MIN_OUTAGE: Duration = Duration::from_secs(2);
 
-/// A failed attempt is reported for this long. A link that has nothing to send makes no further attempts.
-const FAILURE_EXPIRY: Duration = Duration::from_secs(5);
-
-/// A link is reported while two of its connections have timed out within this period.
+/// A link is reported while two of its connections have timed out within this period. A control connection that
+/// follows a timeout sends a frame at once, so it times out too unless the fault is over.
 const TIMEOUT_PERIOD: Duration = Duration::from_secs(25);
 
 /// A link is reported once this many checks in a row have lost their large packets.
@@ -27,11 +25,28 @@ const MIN_FAILED_CHECKS: u32 = 3;
 /// The maximum number of suspect links that are checked at once.
 const MAX_RECHECKS: usize = 16;
 
+/// What the node knows about a peer from other sources than the link to it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Presence {
+    /// The peer is believed to run. A failed link keeps dialling, so that its repair is noticed.
+    Running,
+    /// The peer has stopped or is cut off. A failed link stays reported, but dials only to send.
+    Silent,
+    /// The peer has left the cluster. Its links are not reported.
+    Gone,
+}
+
+/// Consecutive failed connection attempts.
+struct Outage {
+    since: Instant,
+    is_reported: bool,
+    last_error: String,
+}
+
 /// The recent failures of one link.
 #[derive(Default)]
 pub(super) struct Health {
-    /// The times of the first and the last of consecutive failed attempts, and the last error.
-    outage: Option<(Instant, Instant, String)>,
+    outage: Option<Outage>,
     /// The times at which the last two connections timed out, the older one first.
     timeouts: [Option<Instant>; 2],
     checked_at: Option<Instant>,
@@ -45,14 +60,16 @@ const fn is_answer(error: &ConnectError) -> bool {
 }
 
 impl Health {
-    /// Records a handshake in either direction.
+    /// Records an outgoing handshake. An incoming one proves nothing, because a firewall can block one direction.
     pub(super) fn on_handshake(&mut self) {
         self.outage = None;
     }
 
     pub(super) fn on_failure(&mut self, error: &ConnectError, now: Instant) {
-        let since = self.outage.as_ref().map_or(now, |(since, ..)| *since);
-        self.outage = (!is_answer(error)).then(|| (since, now, error.to_string()));
+        let since = self.outage.as_ref().map_or(now, |outage| outage.since);
+        // A link that is already reported has only changed its symptom.
+        let is_reported = now - since >= MIN_OUTAGE || self.problem(now).is_some();
+        self.outage = (!is_answer(error)).then(|| Outage { since, is_reported, last_error: error.to_string() });
         if !self.loses_large_packets() {
             self.failed_checks = None;
         }
@@ -88,9 +105,7 @@ impl Health {
 
     fn problem(&self, now: Instant) -> Option<String> {
         match (&self.outage, &self.failed_checks) {
-            (Some((since, last, error)), _) if *last - *since >= MIN_OUTAGE && now - *last < FAILURE_EXPIRY => {
-                Some(error.clone())
-            }
+            (Some(Outage { is_reported: true, last_error, .. }), _) => Some(last_error.clone()),
             (None, Some((MIN_LOSSY_CHECKS.., error @ PathError::DropsLargePackets))) => Some(error.to_string()),
             // Certificates make every TLS handshake large, so a wrong MTU can also look like this.
             (None, Some((MIN_FAILED_CHECKS.., error))) => Some(format!("{}: {error}", path::NEW_CONNECTIONS_FAIL)),
@@ -103,10 +118,20 @@ impl Health {
 
 impl Transport {
     /// Returns the peers to which this node cannot send, each with the reason. The result includes stopped peers.
-    #[must_use]
-    pub fn broken_links(&self) -> BTreeMap<NodeId, String> {
-        let (links, now) = (self.inner.links.borrow(), Instant::now());
-        links.iter().filter_map(|((node, _), link)| Some((*node, link.health.borrow().problem(now)?))).collect()
+    ///
+    /// Call this about once per second. It keeps the failed links to running peers dialling, so that neither the start
+    /// nor the end of a report depends on further traffic.
+    pub fn review_links(&self, presence: impl Fn(NodeId) -> Presence) -> BTreeMap<NodeId, String> {
+        let (mut broken, now) = (BTreeMap::new(), Instant::now());
+        for ((node, _), link) in self.inner.links.borrow().iter() {
+            let (presence, health) = (presence(*node), link.health.borrow());
+            link.is_kept.set(presence != Presence::Gone);
+            if presence == Presence::Running && health.outage.is_some() {
+                link.keep_trying();
+            }
+            broken.extend(health.problem(now).filter(|_| presence != Presence::Gone).map(|text| (*node, text)));
+        }
+        broken
     }
 
     /// Returns the peers whose links keep failing their checks with large packets.
@@ -164,6 +189,10 @@ mod tests {
     use super::*;
     use scatter_wire::connection::ConnectStep;
 
+    fn timeout() -> ConnectError {
+        ConnectError::Timeout { address: "a:1".into(), step: ConnectStep::Tcp, timeout_ms: 1 }
+    }
+
     #[test]
     fn one_suspect_link_extends_the_round_to_the_compared_peers() {
         for (suspects, expected) in [(0, 1), (1, 4), (100, MAX_RECHECKS + 2)] {
@@ -180,9 +209,10 @@ mod tests {
             health.on_check(Some(PathError::DropsLargePackets), now);
         }
         let down = ConnectError::Io { address: "a:1".into(), error: std::io::ErrorKind::ConnectionRefused.into() };
+        let refusal = down.to_string();
         health.on_failure(&down, now);
         health.on_check(Some(PathError::Failed(down)), now);
-        assert_eq!(health.problem(now), None, "no small packets reach a stopped peer");
+        assert_eq!(health.problem(now), Some(refusal), "no small packets reach a stopped peer");
         health.on_handshake();
         assert!(health.has_failed_path());
         health.on_check(None, now);
@@ -190,23 +220,34 @@ mod tests {
     }
 
     #[test]
-    fn only_repeated_and_recent_failures_are_reported() {
-        let start = Instant::now();
+    fn only_repeated_and_recent_timeouts_are_reported() {
+        let (mut health, start) = (Health::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        let failures: [fn(&mut Health, Instant); 2] = [Health::on_timeout, |health, now| {
-            health.on_failure(
-                &ConnectError::Timeout { address: "a:1".into(), step: ConnectStep::Tcp, timeout_ms: 1 },
-                now,
-            );
-        }];
-        for fail in failures {
-            let mut health = Health::default();
-            fail(&mut health, at(0));
-            assert_eq!(health.problem(at(3)), None);
-            fail(&mut health, at(6));
-            assert!(health.problem(at(7)).is_some());
-            assert_eq!(health.problem(at(30)), None);
-        }
+        health.on_timeout(at(0));
+        assert_eq!(health.problem(at(3)), None);
+        health.on_timeout(at(6));
+        assert!(health.problem(at(7)).is_some());
+        assert_eq!(health.problem(at(30)), None);
+    }
+
+    #[test]
+    fn repeated_failures_are_reported_until_a_handshake_succeeds() {
+        let (mut health, start) = (Health::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        health.on_failure(&timeout(), at(0));
+        assert_eq!(health.problem(at(3)), None);
+        health.on_failure(&timeout(), at(6));
+        assert!(health.problem(at(86_400)).is_some());
+        health.on_handshake();
+        assert_eq!(health.problem(at(86_400)), None);
+    }
+
+    #[test]
+    fn report_has_no_gap_when_the_last_connection_ends() {
+        let (mut health, now) = (Health::default(), Instant::now());
+        (0..MIN_FAILED_CHECKS).for_each(|_| health.on_check(Some(PathError::Failed(timeout())), now));
+        health.on_failure(&timeout(), now);
+        assert!(health.problem(now).is_some());
     }
 
     #[test]
@@ -217,8 +258,7 @@ mod tests {
         for answer in [None, Some(PathError::Failed(refusal))] {
             for _ in 0..MIN_FAILED_CHECKS {
                 assert_eq!(health.problem(now), None);
-                let timeout = ConnectError::Timeout { address: "a:1".into(), step: ConnectStep::Tcp, timeout_ms: 1 };
-                health.on_check(Some(PathError::Failed(timeout)), now);
+                health.on_check(Some(PathError::Failed(timeout())), now);
             }
             assert!(health.problem(now).is_some_and(|text| text.contains("new ones fail")));
             assert!(health.has_failed_path());

@@ -26,9 +26,6 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
-/// If the node has had no new frame to send to an unreachable peer for this long, it removes the peer's `Link`.
-const UNUSED_TIMEOUT: Duration = Duration::from_secs(300);
-
 /// The first wire version with [`PeerMessage::Progress`].
 const PROGRESS_SINCE: u16 = 9;
 
@@ -80,6 +77,8 @@ pub(super) struct Link {
     /// Closes a connection that leads to an earlier process of the peer.
     restarted: Notify,
     pub(super) health: RefCell<Health>,
+    /// True if the peer belongs to the cluster. The link then outlasts any outage, because it holds the report.
+    pub(super) is_kept: Cell<bool>,
 }
 
 /// The destination of a connection's frames.
@@ -123,6 +122,7 @@ impl Link {
             boot: Cell::new(0),
             restarted: Notify::new(),
             health: RefCell::default(),
+            is_kept: Cell::new(false),
         });
         let task = tokio::task::spawn_local(Rc::clone(&link).run());
         *link.task.borrow_mut() = Some(task.abort_handle());
@@ -143,7 +143,6 @@ impl Link {
         if boot > self.boot.get() {
             self.restarted.notify_waiters();
         }
-        self.health.borrow_mut().on_handshake();
         self.refused_at.set(None);
         self.skip_backoff.notify_waiters();
     }
@@ -281,7 +280,7 @@ impl Link {
     }
 
     async fn run(self: Rc<Self>) {
-        let mut failures = 0_u32;
+        let (mut failures, mut has_timed_out) = (0_u32, false);
         loop {
             let connected = tokio::select! {
                 connected = self.connect() => connected,
@@ -294,11 +293,16 @@ impl Link {
                     failures = 0;
                     self.boot.set(peer.identity.boot);
                     self.health.borrow_mut().on_handshake();
+                    if has_timed_out {
+                        // Only an acknowledged frame shows that the fault is over, and the link may have none to send.
+                        self.queue_progress();
+                    }
                     let error = tokio::select! {
                         error = self.serve(stream, self.inner.acks(self.channel, peer.version)) => error,
                         () = self.restarted.notified() => io::Error::other("the peer has restarted"),
                     };
-                    if error.kind() == io::ErrorKind::TimedOut {
+                    has_timed_out = error.kind() == io::ErrorKind::TimedOut;
+                    if has_timed_out {
                         self.health.borrow_mut().on_timeout(Instant::now());
                     }
                     self.disconnected();
@@ -319,8 +323,8 @@ impl Link {
                     {
                         tracing::info!(node = %self.node, channel = ?self.channel, %error, "cannot connect to a peer");
                     }
-                    failures += 1;
-                    if self.last_send.get().elapsed() > UNUSED_TIMEOUT {
+                    failures = failures.saturating_add(1);
+                    if !self.is_kept.get() && self.last_send.get().elapsed() > self.inner.config.unused_timeout {
                         // The peer may be gone permanently, so stop reconnecting. Sending another frame to it creates a
                         // new `Link`.
                         self.inner.links.borrow_mut().remove(&(self.node, self.channel));
@@ -336,7 +340,7 @@ impl Link {
                 tokio::time::sleep(self.inner.backoff(failures)).await;
                 let is_unused = self.last_send.get().elapsed() >= self.inner.config.reconnect_for;
                 if self.failed.get() && is_unused && self.queue.borrow().is_empty() {
-                    _ = tokio::time::timeout(UNUSED_TIMEOUT, self.has_frame.notified()).await;
+                    _ = tokio::time::timeout(self.inner.config.unused_timeout, self.has_frame.notified()).await;
                 }
             };
             tokio::select! {

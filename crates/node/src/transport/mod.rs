@@ -33,6 +33,7 @@ mod traffic;
 
 pub use clients::ClientService;
 pub use gatekeeper::{Gatekeeper, check_introduction, check_target};
+pub use health::Presence;
 pub use intake::Pressure;
 pub use link::SendResult;
 pub use metrics::{Counter, TransportMetrics};
@@ -102,6 +103,8 @@ pub struct TransportConfig {
     pub max_backoff: Duration,
     /// How long after the last frame for an unreachable peer connection attempts continue. A new frame resumes them.
     pub reconnect_for: Duration,
+    /// How long after the last frame a failed link is removed, if its peer is [gone](Presence::Gone).
+    pub unused_timeout: Duration,
     /// The limits of each peer's control queue, and of its data queue. On overflow, the oldest frames are dropped.
     pub control_queue: QueueLimits,
     /// The limits of each peer's bulk queue. On overflow, the new frame is dropped.
@@ -135,6 +138,7 @@ impl Default for TransportConfig {
             min_backoff: Duration::from_millis(20),
             max_backoff: Duration::from_secs(1),
             reconnect_for: Duration::from_secs(5),
+            unused_timeout: Duration::from_secs(300),
             // After a failure, each of thousands of groups sends several messages at once.
             control_queue: QueueLimits { frames: 32_768, bytes: 64 << 20 },
             // One snapshot's window, and a chunk of each other pinned snapshot.

@@ -19,7 +19,7 @@ fn impatient() -> TransportConfig {
 }
 
 /// Completes one handshake with wire version `highest`, and then sends nothing, like a proxy whose host is lost.
-async fn accept_silently(listener: TcpListener, id: NodeId, highest: u16) -> TcpStream {
+pub(crate) async fn accept_silently(listener: &TcpListener, id: NodeId, highest: u16) -> TcpStream {
     let (mut stream, _) = listener.accept().await.expect("a connection");
     handshake::accept(&mut stream).await.expect("a hello");
     let welcome = Frame::encode(&HelloReply::Welcome { identity: identity(id) }).to_bytes();
@@ -31,7 +31,7 @@ async fn silent_peer(node: &Node, id: NodeId, channel: Channel, highest: u16) ->
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     node.transport.set_address(id, listener.local_addr().expect("bound").to_string());
     node.transport.send(id, channel, payload(0, 10));
-    let stream = accept_silently(listener, id, highest).await;
+    let stream = accept_silently(&listener, id, highest).await;
     stream.peek(&mut [0]).await.expect("the frame");
     stream
 }
@@ -158,7 +158,7 @@ fn client_leaves_silent_nodes_but_not_an_overloaded_one() {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let address = listener.local_addr().expect("bound").to_string();
             let (mut stream, connection) =
-                tokio::join!(accept_silently(listener, BOB, version), Connection::connect(&address, options()));
+                tokio::join!(accept_silently(&listener, BOB, version), Connection::connect(&address, options()));
             let connection = connection.expect("connected");
             let call = connection.call(bytes(1, 1).body, 60_000, 0).expect("accepted");
             match is_abandoned {

@@ -1,6 +1,7 @@
 //! Tests of the transport over real loopback sockets.
 
 mod addresses;
+mod broken_links;
 mod clients;
 mod handshakes;
 mod liveness;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use scatter_core::codec::Decode;
+use scatter_core::lineage::Progress;
 use scatter_core::types::{ClusterId, NodeId, RequestId};
 use scatter_node::transport::{
     ClientService, Gatekeeper, IncomingRequest, PeerSink, Transport, TransportConfig, check_introduction, check_target,
@@ -121,6 +122,7 @@ impl Node {
             identity: RefCell::new(identity),
             boots: RefCell::default(),
             refusals: RefCell::default(),
+            progress: Cell::new(None),
             changed: Notify::new(),
         });
         let (sink, service) = (Rc::<Sink>::default(), Rc::<Service>::default());
@@ -162,12 +164,17 @@ pub(crate) struct MockGatekeeper {
     identity: RefCell<Identity>,
     boots: RefCell<HashMap<NodeId, (u64, u64)>>,
     refusals: RefCell<Vec<Refused>>,
+    pub(crate) progress: Cell<Option<Progress>>,
     changed: Notify,
 }
 
 impl MockGatekeeper {
     pub(crate) fn identity(&self) -> Identity {
         self.identity.borrow().clone()
+    }
+
+    pub(crate) fn advertise(&self, address: &str) {
+        address.clone_into(&mut self.identity.borrow_mut().peer_address);
     }
 
     /// Waits for the first rejection from a peer and returns it.
@@ -198,6 +205,10 @@ impl MockGatekeeper {
 impl Gatekeeper for MockGatekeeper {
     fn identity(&self) -> Identity {
         MockGatekeeper::identity(self)
+    }
+
+    fn progress(&self) -> Option<Progress> {
+        self.progress.get()
     }
 
     fn check(&self, hello: &PeerHello, _: &Bytes) -> Result<(), Refused> {

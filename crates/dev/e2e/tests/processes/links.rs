@@ -152,6 +152,28 @@ fn doctor_names_a_node_that_cannot_reach_its_leader() {
 }
 
 #[test]
+fn link_to_a_removed_node_is_no_longer_reported() {
+    let mut cluster = Cluster::start_with(3, &[]);
+    let operator = Operator { admin: cluster.start_admin() };
+    let spare = cluster.push_node(&[]);
+    cluster.nodes[spare].start();
+    cluster.wait_ready();
+    let id = cluster.nodes[spare].id();
+    let is_reported = |cluster: &Cluster| cluster.nodes[0].status()["broken_links"].to_string().contains(&id);
+    cluster.nodes[spare].process().pause();
+    wait::until_true("the link is reported", || is_reported(&cluster));
+    cluster.nodes[spare].process().resume();
+    wait::until_true("the repaired link is not reported", || !is_reported(&cluster));
+
+    wait::until_true("the node is drained", || {
+        operator.scatterctl(&["drain", &id, "--wait", "--yes"]).status.success()
+    });
+    cluster.nodes[spare].process().pause();
+    wait::until_true("the node has departed", || cluster.nodes[0].status()["departed"].to_string().contains(&id));
+    assert!(!is_reported(&cluster));
+}
+
+#[test]
 fn leader_whose_links_lose_large_packets_is_replaced() {
     let mut cluster = Cluster::prepare(3, &[]);
     let gateway = cluster.prepare_gateway().http;
