@@ -37,6 +37,9 @@ struct Node {
     id: String,
     #[serde(flatten)]
     release: Release,
+    /// The time since the node's process started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    up_ms: Option<u64>,
     disk: Option<Disk>,
     /// True if the node rejects writes for lack of disk space.
     disk_full: Option<bool>,
@@ -139,6 +142,7 @@ async fn node_health(
         Node {
             id,
             release,
+            up_ms: status.up_ms,
             disk,
             disk_full,
             idempotency_records,

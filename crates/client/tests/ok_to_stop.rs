@@ -69,3 +69,18 @@ async fn waiting_outlasts_failures_but_not_a_wrong_name() {
     assert!(String::from_utf8_lossy(&run.stderr).contains("node 3 is not ready"), "{run:?}");
     expect_exit(3, "4 --wait", script).await;
 }
+
+#[tokio::test]
+async fn waiting_does_not_end_in_a_pause_of_a_fault() {
+    expect_exit(4, "1 --wait --timeout 5s", |request| Some((request, request > 3))).await;
+}
+
+#[tokio::test]
+async fn a_short_timeout_refuses_no_healthy_cluster() {
+    expect_exit(0, "--any --wait --timeout 5s", |request| Some((request, true))).await;
+}
+
+#[tokio::test]
+async fn a_rollout_in_progress_is_refused() {
+    expect_exit(4, "--any --wait --rollout-in-progress", |request| Some((request, true))).await;
+}

@@ -3,6 +3,7 @@
 //! The command uses only status routes that release 0.3.0 has, because an upgrade replaces the admin server last.
 
 mod report;
+mod settling;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -14,8 +15,9 @@ use crate::output::{Output, print_stderr};
 use crate::remote::Remote;
 use report::{Poller, Report};
 use serde_json::json;
+use settling::{SETTLE_TIME, Settling};
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use verdict::Verdict;
 
 pub(crate) const HELP: &str = "\
@@ -59,15 +61,23 @@ pub(crate) struct OkToStop {
     /// Waits until the nodes may stop, for at most --timeout [default: 10m]
     #[arg(long)]
     wait: bool,
+    /// Refuses at once. The Helm chart passes this, because its job cannot see the StatefulSet.
+    #[arg(long, hide = true)]
+    rollout_in_progress: bool,
 }
 
 pub(crate) async fn ok_to_stop(connections: &Connections, output: &Output, question: OkToStop) -> Result<(), Failure> {
+    if question.rollout_in_progress {
+        let text = "not ok to stop: an earlier rollout has not replaced all nodes; let it finish or roll it back, and \
+                    repeat the upgrade";
+        return Err(Failure::new(Exit::ConditionFailed, text));
+    }
     let (remote, limit) = connections.admin_for_polling()?;
     let remote = remote.with_default_timeout(REQUEST_TIMEOUT);
     let limit = limit.unwrap_or(if question.wait { WAIT_TIMEOUT } else { TIMEOUT });
     let text = "the admin server sent no current report in time; raise --timeout, or lower its `admin.keep_ms`";
     let mut answer = Err(Failure::new(Exit::Unavailable, text));
-    // After a timeout, the last refusal stands.
+    // After a timeout, the last refusal stands, even if later reports have passed.
     _ = tokio::time::timeout(limit, poll(&remote, &question, &mut answer)).await;
     let verdict = answer?;
     output.show(&json!(verdict), &verdict.describe())?;
@@ -77,22 +87,33 @@ pub(crate) async fn ok_to_stop(connections: &Connections, output: &Output, quest
 /// Updates `answer` after each report, and returns once it is final.
 async fn poll(remote: &Remote, question: &OkToStop, answer: &mut Result<Verdict, Failure>) {
     let (mut poller, mut earlier, mut shown) = (Poller::default(), VecDeque::<Report>::new(), String::new());
+    let mut settling = Settling::default();
     loop {
+        let mut is_settling = false;
         match poller.fetch(remote).await {
             Ok(report) if earlier.is_empty() => {
                 earlier.push_back(report);
                 continue;
             }
             Ok(report) => {
-                *answer = Verdict::new(question, earlier.make_contiguous(), &report);
-                if answer.as_ref().is_ok_and(|verdict| verdict.ok) {
+                let verdict = Verdict::new(question, earlier.make_contiguous(), &report);
+                if !verdict.as_ref().is_ok_and(|verdict| verdict.ok) {
+                    settling.on_refusal();
+                    *answer = verdict;
+                } else if settling.on_ok(question, &report, Instant::now()) {
+                    *answer = verdict;
                     return;
+                } else {
+                    is_settling = true;
+                    if !settling.was_refused() {
+                        *answer = verdict;
+                    }
                 }
                 earlier.push_back(report);
                 if earlier.len() < MAX_REPORTS {
                     continue;
                 }
-                if !question.wait || answer.is_err() {
+                if !is_settling && (!question.wait || answer.is_err()) {
                     return;
                 }
                 earlier.pop_front();
@@ -103,14 +124,19 @@ async fn poll(remote: &Remote, question: &OkToStop, answer: &mut Result<Verdict,
                 if is_final {
                     return;
                 }
+                settling.on_refusal();
                 (poller, earlier) = (Poller::default(), VecDeque::new());
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
-        let reason = answer.as_ref().map_or_else(|failure| failure.text.as_str(), Verdict::first_reason);
+        let reason = match &*answer {
+            _ if is_settling => format!("the check passes, and must keep passing for {} s", SETTLE_TIME.as_secs()),
+            Ok(verdict) => verdict.first_reason().to_owned(),
+            Err(failure) => failure.text.clone(),
+        };
         if reason != shown {
             print_stderr(&format!("waiting: {reason}"));
-            shown = reason.to_owned();
+            shown = reason;
         }
     }
 }

@@ -23,6 +23,8 @@ pub(super) struct Report {
 #[derive(Deserialize)]
 pub(super) struct NodeHealth {
     pub(super) id: String,
+    /// Admin servers before 0.5.0 omit the uptime.
+    pub(super) up_ms: Option<u64>,
     pub(super) unready: Option<String>,
     pub(super) disk_full: Option<bool>,
     pub(super) failed_checks: Vec<FailedCheck>,

@@ -30,11 +30,15 @@ fn ask(report: &Value, line: &str) -> Result<Verdict, Failure> {
     ask_after(&cluster(3), report, line)
 }
 
-fn ask_after(earlier: &Value, report: &Value, line: &str) -> Result<Verdict, Failure> {
+fn question(line: &str) -> OkToStop {
     let arguments = Arguments::try_parse_from(format!("scatterctl ok-to-stop {line}").split(' ')).expect(line);
     let Command::OkToStop(question) = arguments.command else { panic!("another command") };
+    question
+}
+
+fn ask_after(earlier: &Value, report: &Value, line: &str) -> Result<Verdict, Failure> {
     let parse = |report| serde_json::from_value::<Report>(report).expect("a report");
-    Verdict::new(&question, &[parse(earlier.clone())], &parse(report.clone()))
+    Verdict::new(&question(line), &[parse(earlier.clone())], &parse(report.clone()))
 }
 
 fn exits<const N: usize>(report: &Value, lines: [&str; N]) -> [u8; N] {
@@ -158,4 +162,34 @@ fn the_reasons_are_bounded() {
     let verdict = ask(&with(cluster(3), "/groups", groups.into()), "0 1").expect("a verdict");
     assert_eq!(verdict.describe().lines().count(), MAX_REASONS + 1);
     assert_eq!(json!(verdict)["omitted_reasons"], 2000 - MAX_REASONS);
+}
+
+/// Returns the second at which the answer is final. The check runs once per second, and passes unless it is `refused`.
+fn final_second(line: &str, youngest_ms: Option<u64>, refused: &[u64]) -> Option<u64> {
+    let mut report: Report = serde_json::from_value(cluster(3)).expect("a report");
+    report.health.iter_mut().for_each(|node| node.up_ms = Some(u64::MAX));
+    report.health[4].up_ms = youngest_ms;
+    let (mut settling, start) = (Settling::default(), Instant::now());
+    (0..60).find(|second| {
+        if refused.contains(second) {
+            settling.on_refusal();
+            return false;
+        }
+        settling.on_ok(&question(line), &report, start + Duration::from_secs(*second))
+    })
+}
+
+#[test]
+fn waiting_distrusts_a_pause_of_a_fault() {
+    assert_eq!(final_second("0 --wait", Some(0), &[]), Some(0));
+    assert_eq!(final_second("0 --wait", Some(0), &[0, 9]), Some(20));
+    assert_eq!(final_second("0", Some(0), &[0]), Some(1));
+}
+
+#[test]
+fn only_a_recent_start_delays_the_check_before_a_rollout() {
+    assert_eq!(final_second("--any --wait", Some(86_400_000), &[]), Some(0));
+    assert_eq!(final_second("--any --wait", Some(5000), &[]), Some(10));
+    assert_eq!(final_second("--any --wait", None, &[4]), Some(15));
+    assert_eq!(final_second("--any", Some(5000), &[]), Some(0));
 }
