@@ -72,12 +72,12 @@ async fn waiting_outlasts_failures_but_not_a_wrong_name() {
 
 #[tokio::test]
 async fn waiting_does_not_end_in_a_pause_of_a_fault() {
-    expect_exit(4, "1 --wait --timeout 5s", |request| Some((request, request > 3))).await;
+    expect_exit(4, "1 --wait --timeout 9s", |request| Some((request, request > 6))).await;
 }
 
 #[tokio::test]
-async fn a_short_timeout_refuses_no_healthy_cluster() {
-    expect_exit(0, "--any --wait --timeout 5s", |request| Some((request, true))).await;
+async fn a_short_timeout_refuses_no_busy_cluster() {
+    expect_exit(0, "--any --wait --timeout 9s", |request| Some((request, true))).await;
 }
 
 #[tokio::test]

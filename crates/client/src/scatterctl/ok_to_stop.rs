@@ -98,7 +98,7 @@ async fn poll(remote: &Remote, question: &OkToStop, answer: &mut Result<Verdict,
             Ok(report) => {
                 let verdict = Verdict::new(question, earlier.make_contiguous(), &report);
                 if !verdict.as_ref().is_ok_and(|verdict| verdict.ok) {
-                    settling.on_refusal();
+                    settling.on_refusal(earlier.len() + 1 == MAX_REPORTS);
                     *answer = verdict;
                 } else if settling.on_ok(question, &report, Instant::now()) {
                     *answer = verdict;
@@ -124,7 +124,7 @@ async fn poll(remote: &Remote, question: &OkToStop, answer: &mut Result<Verdict,
                 if is_final {
                     return;
                 }
-                settling.on_refusal();
+                settling.on_refusal(true);
                 (poller, earlier) = (Poller::default(), VecDeque::new());
                 tokio::time::sleep(RETRY_DELAY).await;
             }

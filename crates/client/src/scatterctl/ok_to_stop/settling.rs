@@ -18,9 +18,9 @@ pub(super) struct Settling {
 }
 
 impl Settling {
-    /// Records a refusal or a failed request.
-    pub(super) fn on_refusal(&mut self) {
-        *self = Self { was_refused: true, ok_since: None };
+    /// Records a refusal or a failed request. An early report confirms no fault, because busy replicas lag in it.
+    pub(super) fn on_refusal(&mut self, is_confirmed: bool) {
+        *self = Self { was_refused: self.was_refused || is_confirmed, ok_since: None };
     }
 
     pub(super) fn was_refused(&self) -> bool {

@@ -172,7 +172,7 @@ fn final_second(line: &str, youngest_ms: Option<u64>, refused: &[u64]) -> Option
     let (mut settling, start) = (Settling::default(), Instant::now());
     (0..60).find(|second| {
         if refused.contains(second) {
-            settling.on_refusal();
+            settling.on_refusal(true);
             return false;
         }
         settling.on_ok(&question(line), &report, start + Duration::from_secs(*second))
