@@ -83,6 +83,12 @@ def test_a_failed_installation_can_be_corrected(tmp_path: Path) -> None:
     assert not checks(objects_after(running({}, {"status": {"readyReplicas": 0}}), production(RESTART), tmp_path))
 
 
+def test_an_outage_does_not_skip_the_check(tmp_path: Path) -> None:
+    found = running({}, {"status": {"readyReplicas": 0}})
+    found = [item | {"status": {"readyReplicas": 1}} if item["kind"] == "Deployment" else item for item in found]
+    assert checks(objects_after(found, production(RESTART), tmp_path))
+
+
 def test_full_volumes_can_be_expanded(tmp_path: Path) -> None:
     orphaned = [item for item in objects(production({})) if item["kind"] != "StatefulSet"]
     assert not checks(objects_after(orphaned, production({"node": {"storage": {"size": "50Gi"}}}), tmp_path))

@@ -19,7 +19,8 @@ Refuses an upgrade that restarts nodes unless any one node may stop. A StatefulS
 waits only for the pods that it has already replaced.
 
 Rollbacks and upgrades that restart no node are not checked, so they can repair a cluster or renew its tokens. Neither
-is a release without a ready node, such as a failed installation, because it has no service to lose.
+is a release without a ready node or admin pod, such as a failed installation. An outage alone leaves the check in
+place, because the nodes may be about to recover.
 */}}
 {{- define "scatter.ctl.okToStop" -}}
 {{- /* Groups with fewer than three voters never pass, and the images before 0.4.0 lack the command. */}}
@@ -31,8 +32,9 @@ is a release without a ready node, such as a failed installation, because it has
 {{- $hasAdmin := fromJson (include "scatter.found" (list . "Service" (print $name "-admin"))) }}
 {{- $nodes := fromJson (include "scatter.found" (list . "StatefulSet" (print $name "-node"))) }}
 {{- $restarts := ne (dig "metadata" "annotations" "scatter.internal/pods" "" $nodes) (include "scatter.node.podsHash" .) }}
-{{- $isServing := gt (int (dig "status" "readyReplicas" 0 $nodes)) 0 }}
-{{- if or (not $isDeployed) (and $hasAdmin $restarts $isServing (ge (int (dig "spec" "replicas" 0 $nodes)) 3)) }}
+{{- $admin := fromJson (include "scatter.found" (list . "Deployment" (print $name "-admin"))) }}
+{{- $hasReadyPod := gt (add (dig "status" "readyReplicas" 0 $nodes) (dig "status" "readyReplicas" 0 $admin)) 0 }}
+{{- if or (not $isDeployed) (and $hasAdmin $restarts $hasReadyPod (ge (int (dig "spec" "replicas" 0 $nodes)) 3)) }}
 {{- /* The check precedes the drain, so that a refusal leaves no node drained. */}}
 {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-weight" "-1" }}
 {{- $arguments := list "ok-to-stop" "--any" "--wait" (print "--timeout=" .Values.node.okToStop.timeout) }}

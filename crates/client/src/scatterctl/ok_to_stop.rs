@@ -68,8 +68,8 @@ pub(crate) struct OkToStop {
 
 pub(crate) async fn ok_to_stop(connections: &Connections, output: &Output, question: OkToStop) -> Result<(), Failure> {
     if question.rollout_in_progress {
-        let text = "not ok to stop: an earlier rollout has not replaced all nodes; let it finish or roll it back, and \
-                    repeat the upgrade";
+        let text = "not ok to stop: an earlier rollout has not replaced all nodes, or a node's pod is terminating; \
+                    let that finish or roll it back, and repeat the upgrade";
         return Err(Failure::new(Exit::ConditionFailed, text));
     }
     let (remote, limit) = connections.admin_for_polling()?;
@@ -98,7 +98,8 @@ async fn poll(remote: &Remote, question: &OkToStop, answer: &mut Result<Verdict,
             Ok(report) => {
                 let verdict = Verdict::new(question, earlier.make_contiguous(), &report);
                 if !verdict.as_ref().is_ok_and(|verdict| verdict.ok) {
-                    settling.on_refusal(earlier.len() + 1 == MAX_REPORTS);
+                    let names_fault = verdict.as_ref().is_ok_and(Verdict::names_fault);
+                    settling.on_refusal(names_fault || earlier.len() + 1 == MAX_REPORTS);
                     *answer = verdict;
                 } else if settling.on_ok(question, &report, Instant::now()) {
                     *answer = verdict;

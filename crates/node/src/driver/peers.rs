@@ -170,6 +170,10 @@ impl Driver {
         let Some(transport) = &self.transport else { return BTreeMap::new() };
         let Some(gossip) = &self.gossip else { return transport.review_links(|_| Presence::Silent) };
         let (states, departed) = (BTreeMap::from_iter(nodes.iter().map(|it| (it.node, it.state))), gossip.departed());
+        // Followers send nothing to each other, but they need these links as soon as their leader stops.
+        let is_running = |node: &NodeId| states.get(node).is_some_and(|state| *state != NodeState::Dead);
+        let voters = BTreeSet::from_iter(self.node.voters().filter(|node| *node != self.node.id()));
+        voters.into_iter().filter(is_running).for_each(|node| transport.open(node));
         let members = LazyCell::new(|| BTreeSet::from_iter(self.node.members().map(|(member, _)| member.node)));
         transport.review_links(|node| match states.get(&node) {
             Some(state) if *state != NodeState::Dead => Presence::Running,

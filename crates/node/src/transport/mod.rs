@@ -327,6 +327,13 @@ impl Transport {
         })
     }
 
+    /// Opens the control link to a node without sending a frame, so that [`Self::review_links`] learns its state.
+    pub fn open(&self, to: NodeId) {
+        if self.inner.addresses.borrow().contains_key(&to) {
+            self.with_link(to, Channel::Control, |_| SendResult::Accepted);
+        }
+    }
+
     /// Queues a frame until the next [`Transport::flush`], or the next [`Transport::send`] on the same connection. Use
     /// this to batch frames.
     pub fn queue(&self, to: NodeId, channel: Channel, frame: Frame) -> SendResult {

@@ -46,6 +46,18 @@ fn report_ends_with_the_repair_but_not_with_an_incoming_connection() {
 }
 
 #[test]
+fn link_that_never_had_a_frame_is_reported() {
+    local(async {
+        let alice = Node::start(ALICE, config());
+        let port = TcpSocket::new_v4().expect("a socket");
+        port.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        alice.transport.set_address(BOB, port.local_addr().expect("bound").to_string());
+        alice.transport.open(BOB);
+        until(|| is_reported(&alice, Presence::Running)).await;
+    });
+}
+
+#[test]
 fn unused_link_is_reported_until_its_peer_is_gone() {
     local(async {
         let brief = TransportConfig { unused_timeout: Duration::from_millis(10), ..config() };

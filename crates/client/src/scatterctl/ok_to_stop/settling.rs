@@ -18,7 +18,7 @@ pub(super) struct Settling {
 }
 
 impl Settling {
-    /// Records a refusal or a failed request. An early report confirms no fault, because busy replicas lag in it.
+    /// Records a refusal or a failed request. Lag in an early report confirms nothing, as busy replicas lag.
     pub(super) fn on_refusal(&mut self, is_confirmed: bool) {
         *self = Self { was_refused: self.was_refused || is_confirmed, ok_since: None };
     }

@@ -33,6 +33,9 @@ struct Reason {
     /// The members that cause the refusal, other than the stopping voters.
     nodes: Vec<String>,
     text: String,
+    /// True if a node or link is at fault. A healthy cluster can give the other reasons for a moment.
+    #[serde(skip)]
+    is_fault: bool,
 }
 
 impl Verdict {
@@ -46,6 +49,7 @@ impl Verdict {
             group: None,
             nodes: Vec::new(),
             text: problem.text.clone(),
+            is_fault: false,
         }));
         let (nodes, assumed) = match select(question, &report.nodes) {
             // The name may belong to a node that the view lacks.
@@ -62,6 +66,10 @@ impl Verdict {
         let omitted_reasons = reasons.len().saturating_sub(MAX_REASONS);
         reasons.truncate(MAX_REASONS);
         Ok(Self { ok: reasons.is_empty(), nodes, assumed, reasons, omitted_reasons })
+    }
+
+    pub(super) fn names_fault(&self) -> bool {
+        self.reasons.iter().any(|reason| reason.is_fault)
     }
 
     pub(super) fn first_reason(&self) -> &str {
@@ -141,6 +149,7 @@ fn objection(group: &Group, index: &Voters<'_>, stops: impl Fn(&str) -> bool) ->
     // A leader needs links to a majority, but its followers need none to each other.
     let reach = |leader: &str| healthy.iter().filter(|node| index.are_linked(leader, node)).count();
     let linked = healthy.iter().copied().map(reach).max().unwrap_or(0);
+    let has_faulty_node = faulty.iter().any(|node| index.node_fault(node).is_some());
     let (kind, cause, nodes) = if healthy.len() < majority {
         ("no_majority", format!("only {} of its {voters} voters would stay healthy{faults}", healthy.len()), faulty)
     } else if healthy.len() <= size / 2 && stopping.iter().any(|node| index.fault(node, group).is_none()) {
@@ -164,7 +173,8 @@ fn objection(group: &Group, index: &Voters<'_>, stops: impl Fn(&str) -> bool) ->
         return None;
     };
     let text = format!("group {} needs {}: {cause}", group.id, named(&stopping));
-    Some(Reason { kind, group: Some(group.id.clone()), nodes: nodes.into_iter().map(str::to_owned).collect(), text })
+    let (group, nodes) = (Some(group.id.clone()), nodes.into_iter().map(str::to_owned).collect());
+    Some(Reason { kind, group, nodes, text, is_fault: has_faulty_node || kind == "broken_link" })
 }
 
 /// Returns "node A" or "nodes A, B".

@@ -84,7 +84,7 @@ impl<'a> Voters<'a> {
         self.node_fault(node).or_else(|| self.replica_fault(node, group).map(str::to_owned))
     }
 
-    fn node_fault(&self, node: &str) -> Option<String> {
+    pub(super) fn node_fault(&self, node: &str) -> Option<String> {
         let fault = match (self.state(node), self.health.get(node).copied()) {
             ("dead", _) => "is down",
             ("unreachable", _) | (_, None) => "is unreachable",
