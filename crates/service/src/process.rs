@@ -15,6 +15,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// default drain timeout is less than the 10 s after which Docker sends SIGKILL.
 pub const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(4);
 
+const EXIT_SUCCESS: u8 = 0;
+const EXIT_FAILURE: u8 = 1;
 /// The exit code for invalid settings or an invalid command line.
 const EXIT_USAGE: u8 = 2;
 
@@ -40,13 +42,14 @@ const IGNORED_SIGNALS: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SI
 /// Loads the settings, starts logging, a multi-threaded runtime and signal handling, and then runs `main`. `commit`
 /// is the commit that the executable was built from.
 ///
-/// Returns the exit code:
+/// The exit code is:
 ///
 /// - 0 if `main` succeeds, or if draining times out after a signal.
 /// - 1 if `main` fails.
 /// - 2 if the settings, or the files that they name, are invalid.
 ///
-/// A second SIGTERM or SIGINT makes the process exit immediately.
+/// A second SIGTERM or SIGINT makes the process exit immediately. Once the settings ask to run `main`, this function
+/// ends the process instead of returning, and no exit handler runs.
 pub fn run<T, F>(program: Program, commit: Option<&'static str>, main: impl FnOnce(T, Process) -> F) -> ExitCode
 where
     T: Settings,
@@ -58,7 +61,7 @@ where
     ignore_signals();
     restrict_umask();
     let code = match configuration::load::<T>(&program, std::env::args_os(), std::env::vars_os()) {
-        Ok(Invocation::Run(settings)) => run_with(program, *settings, main),
+        Ok(Invocation::Run(settings)) => exit(run_with(program, *settings, main)),
         Ok(Invocation::Check(settings, probe)) => run_check(program, &*settings, probe),
         Ok(Invocation::Print(text)) => print(program, &text),
         Err(error) => {
@@ -68,6 +71,14 @@ where
     };
     log::flush();
     code
+}
+
+/// Flushes the log, and ends the process without running exit handlers. RocksDB's handler joins its threads, so it
+/// would wait for a compaction or a hung disk.
+fn exit(code: u8) -> ! {
+    log::flush();
+    // SAFETY: `_exit` takes an integer, and runs none of this process's code.
+    unsafe { libc::_exit(code.into()) }
 }
 
 /// Turns transparent huge pages off for this process, or restores the host's policy.
@@ -114,7 +125,7 @@ fn print(program: Program, text: &str) -> ExitCode {
     }
 }
 
-fn run_with<T, F>(program: Program, settings: T, main: impl FnOnce(T, Process) -> F) -> ExitCode
+fn run_with<T, F>(program: Program, settings: T, main: impl FnOnce(T, Process) -> F) -> u8
 where
     T: Settings,
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,
@@ -125,7 +136,7 @@ where
         Ok(runtime) => runtime,
         Err(error) => {
             tracing::error!(%error, "cannot start the runtime");
-            return ExitCode::FAILURE;
+            return EXIT_FAILURE;
         }
     };
     let code = runtime.block_on(supervise(program, settings, main));
@@ -134,7 +145,7 @@ where
     code
 }
 
-async fn supervise<T, F>(program: Program, settings: T, main: impl FnOnce(T, Process) -> F) -> ExitCode
+async fn supervise<T, F>(program: Program, settings: T, main: impl FnOnce(T, Process) -> F) -> u8
 where
     T: Settings,
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,
@@ -143,7 +154,7 @@ where
     let signalled = Arc::new(AtomicBool::new(false));
     if let Err(error) = watch_signals(shutdown.clone(), signalled.clone()) {
         tracing::error!(%error, "cannot watch for signals");
-        return ExitCode::FAILURE;
+        return EXIT_FAILURE;
     }
     if let Some(settings) = settings.trace() {
         trace::start(settings, &program);
@@ -160,11 +171,11 @@ where
             match ended {
                 Ok(()) => {
                     tracing::info!("shutdown complete");
-                    ExitCode::SUCCESS
+                    EXIT_SUCCESS
                 }
                 Err(error) => {
                     tracing::error!("{error}");
-                    if error.is::<scatter_tls::FileError>() { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
+                    if error.is::<scatter_tls::FileError>() { EXIT_USAGE } else { EXIT_FAILURE }
                 }
             }
         }
@@ -172,7 +183,7 @@ where
             tracing::warn!(?drain, "shutdown timed out; exiting with work still in progress");
             // If no signal requested the shutdown, the program requested it because of a failure. Exit with code 1 in
             // that case, so that the supervisor restarts the program.
-            if signalled.load(Ordering::Relaxed) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            if signalled.load(Ordering::Relaxed) { EXIT_SUCCESS } else { EXIT_FAILURE }
         }
     }
 }
@@ -188,8 +199,7 @@ fn watch_signals(shutdown: Shutdown, signalled: Arc<AtomicBool>) -> io::Result<(
             };
             if nth > 1 {
                 tracing::warn!(signal = name, "exiting on a second signal");
-                log::flush();
-                std::process::exit(1);
+                exit(EXIT_FAILURE);
             }
             tracing::info!(signal = name, "draining; a second signal exits immediately");
             signalled.store(true, Ordering::Relaxed);

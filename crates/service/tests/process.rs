@@ -52,7 +52,15 @@ impl Settings for ChildSettings {
     }
 }
 
+/// Stands for RocksDB's exit handler, which can block. Its exit code fails every test of a process that runs it.
+extern "C" fn exit_handler() {
+    // SAFETY: `_exit` may be called at any time.
+    unsafe { libc::_exit(99) }
+}
+
 async fn child(settings: ChildSettings, process: Process) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    // SAFETY: the handler uses no data.
+    assert_eq!(unsafe { libc::atexit(exit_handler) }, 0);
     let registry = metrics::registry();
     let server_metrics = ServerMetrics::register(&registry)?;
     let router = Routes::default().route(
@@ -98,6 +106,7 @@ fn main() -> ExitCode {
     check_flag_reports_health();
     port_in_use_exits_with_1();
     sigterm_drains_and_exits_with_0();
+    second_signal_exits_with_1();
     json_log_format_is_valid();
     survives_shell_and_terminal_signals();
     panics_are_logged();
@@ -216,6 +225,15 @@ fn end(mut child: Child, mut log: BufReader<std::process::ChildStderr>) -> Strin
     log.read_to_string(&mut rest).expect("the child's log");
     assert_eq!(child.wait().expect("ended").code(), Some(0), "{rest}");
     rest
+}
+
+fn second_signal_exits_with_1() {
+    let (mut child, mut log, _) = start(&["--set", "http.linger_ms=60000", "--set", "http.drain_ms=60000"]);
+    for expected in ["a second signal exits immediately", "exiting on a second signal"] {
+        terminate(&child);
+        assert!(log.by_ref().lines().any(|line| line.expect("a line").contains(expected)), "{expected}");
+    }
+    assert_eq!(child.wait().expect("ended").code(), Some(1));
 }
 
 fn survives_shell_and_terminal_signals() {
