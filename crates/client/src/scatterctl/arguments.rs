@@ -285,6 +285,9 @@ pub(crate) struct Export {
     /// Output file, which appears only when the export is complete [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
+    /// Leaves out the keys that are bound to a session, such as locks, which an import would make permanent
+    #[arg(long)]
+    pub(crate) skip_session_keys: bool,
     /// Resumes an interrupted export to --file
     #[arg(long, requires = "file")]
     pub(crate) resume: bool,

@@ -98,6 +98,23 @@ async fn honours_retry_after() {
 }
 
 #[tokio::test]
+async fn an_export_warns_of_session_keys_or_skips_them() {
+    let server = Server::start().await;
+    let export = async |line: &[&str]| {
+        let body =
+            format!(r#"{{"keys":[{},{}],"cursor":null}}"#, row('a').replace('}', r#","session":"1"}"#), row('b'));
+        server.next_raw(200, &[("scatter-group", "1"), ("content-type", "application/json")], body);
+        server.expect(0, line, "").await
+    };
+    let (keys, log) = export(&["export"]).await;
+    assert!(keys == server.export("ab").await && log.contains("warning: the export has 1 key with a session"), "{log}");
+    let (keys, log) = export(&["export", "--skip-session-keys"]).await;
+    assert_eq!((keys, &*log), (server.export("b").await, "skipped 1 key with a session\nexported 1 key\n"));
+    server.page("a", None);
+    assert_eq!(server.expect(0, &["export"], "").await.1, "exported 1 key\n");
+}
+
+#[tokio::test]
 async fn rejects_truncated_export_from_file_and_pipe() {
     let (server, file) = (Server::start().await, tempfile::NamedTempFile::new().expect("a file"));
     let whole = server.export("abc").await;

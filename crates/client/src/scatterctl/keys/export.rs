@@ -2,7 +2,7 @@
 
 use super::checkpoint::{Checkpoint, io_error, with_suffix};
 use super::export_file::{self, PartialFile};
-use super::{Pacer, Pages, framing, key_count, printable, progress};
+use super::{Pacer, Pages, Row, framing, key_count, printable, progress};
 use crate::arguments::Export;
 use crate::error::Failure;
 use crate::output::{self, Output};
@@ -16,23 +16,56 @@ use std::path::Path;
 pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> Result<(), Failure> {
     let pacer = Pacer::new(remote);
     let pages = Pages::new(&pacer).with("prefix", export.prefix.as_ref()).with_all(export.freshness.query());
+    let mut source = Source { pages, skips_session_keys: export.skip_session_keys, session_keys: 0 };
     if let Some(file) = export.file.as_deref().filter(|file| *file != Path::new("-")) {
         let work = format!("export {}", printable(export.prefix.unwrap_or_default().as_bytes()));
-        let keys = into_file(pages, file, work, export.resume).await?;
+        let work = if export.skip_session_keys { format!("{work} --skip-session-keys") } else { work };
+        let keys = into_file(&mut source, file, work, export.resume).await?;
+        source.report_session_keys();
         let message = format!("exported {} into {}", key_count(keys), file.display());
         return output.done(&json!({ "file": file.to_string_lossy(), "exported": keys }), &message);
     }
-    let Some(keys) = to_standard_output(pages, output).await? else { return Ok(()) };
+    let Some(keys) = to_standard_output(&mut source, output).await? else { return Ok(()) };
+    source.report_session_keys();
     // If the prefix matched no key, suggest `--file`. The user might have meant the argument as a file name, because
     // the positional argument of `import` is a file.
-    let mistaken = export.prefix.filter(|_| keys == 0).map(|prefix| printable(prefix.as_bytes()));
+    let mistaken = export.prefix.filter(|_| keys + source.session_keys == 0).map(|prefix| printable(prefix.as_bytes()));
     let hint = mistaken.map(|prefix| format!(": no key starts with `{prefix}`; use --file to name an output file"));
     output::print_stderr(&format!("exported {}{}", key_count(keys), hint.unwrap_or_default()));
     Ok(())
 }
 
+/// The rows of an export.
+struct Source<'a> {
+    pages: Pages<'a>,
+    skips_session_keys: bool,
+    /// The number of keys with a session that this run has seen.
+    session_keys: u64,
+}
+
+impl Source<'_> {
+    async fn next(&mut self) -> Result<Option<Vec<Row>>, Failure> {
+        let Some(mut rows) = self.pages.next(u64::MAX).await? else { return Ok(None) };
+        self.session_keys += rows.iter().filter(|row| row.session.is_some()).count() as u64;
+        rows.retain(|row| !self.skips_session_keys || row.session.is_none());
+        Ok(Some(rows))
+    }
+
+    fn report_session_keys(&self) {
+        let keys = key_count(self.session_keys);
+        match (self.session_keys, self.skips_session_keys) {
+            (0, _) => {}
+            (_, true) => output::print_stderr(&format!("skipped {keys} with a session")),
+            (_, false) => output::print_stderr(&format!(
+                "warning: the export has {keys} with a session; an import makes such keys permanent, even locks, and \
+                 --skip-session-keys leaves them out"
+            )),
+        }
+    }
+}
+
 /// Writes the export to standard output. Returns the number of keys, or `None` if the reader has closed the pipe.
-async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Option<u64>, Failure> {
+async fn to_standard_output(source: &mut Source<'_>, output: &Output) -> Result<Option<u64>, Failure> {
     let is_terminal = std::io::stdout().is_terminal();
     // On a terminal, the progress bar would overwrite the unfinished last line of the output.
     let bar = if is_terminal { ProgressBar::hidden() } else { progress("exporting", None) };
@@ -43,7 +76,7 @@ async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Opt
         (true, 1..) => drop(output.raw(b"\n")),
         _ => {}
     };
-    while let Some(rows) = pages.next(u64::MAX).await.inspect_err(mark_incomplete)? {
+    while let Some(rows) = source.next().await.inspect_err(mark_incomplete)? {
         let (keys, lines) = (rows.len() as u64, framing::encode(rows, bar.position()));
         if !bar.suspend(|| output.write_if_open(&lines))? {
             return Ok(None);
@@ -57,7 +90,7 @@ async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Opt
 
 /// Writes `FILE.partial`, and renames it to `FILE` at the end. Saves a checkpoint after each page. Returns the number
 /// of keys.
-async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: bool) -> Result<u64, Failure> {
+async fn into_file(source: &mut Source<'_>, file: &Path, work: String, resumes: bool) -> Result<u64, Failure> {
     let target = export_file::resolve(file)?;
     let checkpoint_path = with_suffix(&target, ".partial.resume");
     let fresh = Checkpoint { cursor: Some(String::new()), work, ..Checkpoint::default() };
@@ -70,10 +103,10 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
     let stdout_error = framing::LINE_END.len() as u64;
     let mut length = checkpoint.offset.saturating_sub(stdout_error);
     out.truncate(length)?;
-    pages.cursor.clone_from(&checkpoint.cursor);
+    source.pages.cursor.clone_from(&checkpoint.cursor);
     let bar = progress("exporting", None).with_position(checkpoint.keys);
     let mut copy = async || {
-        while let Some(rows) = pages.next(u64::MAX).await? {
+        while let Some(rows) = source.next().await? {
             if !rows.is_empty() {
                 let (keys, lines) = (rows.len() as u64, framing::encode(rows, checkpoint.keys));
                 out.append(&lines)?;
@@ -81,7 +114,7 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
                 checkpoint.offset = length + stdout_error;
                 checkpoint.keys += keys;
             }
-            checkpoint.cursor.clone_from(&pages.cursor);
+            checkpoint.cursor.clone_from(&source.pages.cursor);
             checkpoint.write(&checkpoint_path).map_err(io_error("write", &checkpoint_path))?;
             bar.set_position(checkpoint.keys);
         }
