@@ -74,6 +74,7 @@ pub mod planted;
 pub mod policy;
 pub mod readiness;
 pub mod replica;
+pub mod salvage;
 pub mod serving;
 pub mod store;
 pub mod txn;

@@ -8,6 +8,7 @@
 //! `group::layout` defines the keys: data is stored by tablet, and each replica's records by group.
 
 pub mod map;
+pub mod overlay;
 
 use crate::group::StoreSpan;
 use bytes::Bytes;

@@ -120,13 +120,10 @@ fn an_awaited_entry_is_skipped_durably() {
 }
 
 #[test]
-fn a_replayed_batch_halts_and_its_keys_are_not_salvaged() {
+fn a_replayed_batch_halts() {
     let (_, mut applier) = damaged(&[Role::Voter]);
     apply(&mut applier, &[batch()], false);
     assert!(applier.is_quarantined(GROUP));
-    let mut keys = Vec::new();
-    let left_out = applier.machine(GROUP).unwrap().salvage(&[entry(&batch())], &mut |key, _| keys.push(key.clone()));
-    assert_eq!((left_out, keys), (Ok(1), vec![key("b"), key("z")]));
 }
 
 #[test]
@@ -134,7 +131,6 @@ fn nothing_is_skipped_if_another_member_applies_the_log() {
     for (role, command) in [(Role::Voter, batch()), (Role::Learner, batch()), (Role::Learner, put("lost", "new"))] {
         let (_, mut applier) = damaged(&[Role::Voter, role]);
         assert!(apply(&mut applier, &[command], true).is_empty() && applier.is_quarantined(GROUP));
-        assert_eq!(applier.machine(GROUP).unwrap().salvage(&[], &mut |_, _| {}).is_err(), role == Role::Voter);
     }
 }
 
@@ -207,11 +203,4 @@ fn a_replay_halts_at_a_put_that_a_new_member_may_have() {
     applier.prepare_replay(&[replica]);
     applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).unwrap();
     assert!(applier.is_quarantined(GROUP) && applier.state(GROUP).unwrap().applied == applied);
-}
-
-#[test]
-fn only_another_voter_in_the_log_prevents_a_salvage() {
-    let (_, applier) = damaged(&[Role::Voter]);
-    let salvage = |role| applier.machine(GROUP).unwrap().salvage(&[addition(&applier, role)], &mut |_, _| {}).is_ok();
-    assert_eq!([Role::Learner, Role::Voter].map(salvage), [true, false]);
 }

@@ -1,138 +1,150 @@
-//! `scatter-node salvage`: exports the intact keys of a stopped node whose damaged groups have no other voter.
+//! `scatter-node salvage`: exports the current keys of a stopped node's groups that have no other voter.
 
 use crate::Failure;
-use scatter_core::codec::Decode as _;
-use scatter_core::durable::RecoveredReplica;
-use scatter_core::entry::{Entry, EntryKind};
-use scatter_core::group::StateMachine;
-use scatter_core::ops::Split;
 use scatter_core::ring::Key;
+use scatter_core::salvage::{Finding, salvage};
 use scatter_core::store::Store as _;
+use scatter_core::store::overlay::Overlay;
 use scatter_core::txn::KeyRow;
-use scatter_core::types::{GroupId, Incarnation, Slot};
-use scatter_node::storage::log::{LogReader, LogSettings, SegmentLog};
-use scatter_node::storage::rocks::{self, RocksSettings, RocksStore};
+use scatter_node::storage::log::ReadOnlyLog;
+use scatter_node::storage::rocks;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::io::{BufWriter, Write as _};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-const USAGE: &str = "Usage: scatter-node salvage DIRECTORY > FILE
+const USAGE: &str = "Usage: scatter-node salvage DIRECTORY [--output FILE]
 
-Writes the intact keys in the data directory DIRECTORY as JSON lines for `scatterctl import`. Stop the node first, and
-run this command as the node's user.
+Writes the current keys in the data directory DIRECTORY as JSON lines for `scatterctl import`, to standard output or to
+the new file FILE. Stop the node first. The command changes nothing in DIRECTORY. It repairs temporary copies of damaged
+files beside FILE, or else in TMPDIR.
 
-The output has only current values. It lacks the keys of damaged blocks, and those of unfinished writes. The exit code
-is 1 if a whole group was left out, for example because it has other voters.";
+Standard error lists what is left out. The exit code is 1 if that may include an acknowledged write. Keys that would
+end with their session, such as locks, are left out too, but do not affect the exit code.";
 
 /// The exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 /// The size of one read from the log.
 const LOG_READ_BYTES: usize = 4 << 20;
+/// The limit on the log entries that are applied in memory. The keys of further entries are listed as unknown.
+const MAX_REPLAY_BYTES: usize = 2 << 30;
 
 /// Runs the command with the arguments that follow its name.
 pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
-    let (text, code) = match arguments {
-        [flag] if flag == "--help" || flag == "-h" => (USAGE.to_owned(), ExitCode::SUCCESS),
-        [path] if !path.as_encoded_bytes().starts_with(b"-") => rocks::scrubbing(|| salvage(Path::new(path)))
-            .unwrap_or_else(|error| (format!("scatter-node: {error}"), ExitCode::FAILURE)),
-        _ => (USAGE.to_owned(), ExitCode::from(EXIT_USAGE)),
+    let is_path = |argument: &OsString| !argument.as_encoded_bytes().starts_with(b"-");
+    let outcome = match arguments {
+        [flag] if flag == "--help" || flag == "-h" => Ok((USAGE.to_owned(), ExitCode::SUCCESS)),
+        [directory] if is_path(directory) => export(Path::new(directory), None),
+        [directory, flag, file] | [flag, file, directory]
+            if flag == "--output" && is_path(directory) && is_path(file) =>
+        {
+            export(Path::new(directory), Some(Path::new(file)))
+        }
+        _ => Ok((USAGE.to_owned(), ExitCode::from(EXIT_USAGE))),
     };
+    let (text, code) = outcome.unwrap_or_else(|error| (format!("scatter-node: {error}"), ExitCode::FAILURE));
     // The exit code still tells the result if the output is closed.
-    drop(writeln!(std::io::stderr(), "{text}"));
+    drop(writeln!(io::stderr(), "{text}"));
     code
 }
 
-fn salvage(directory: &Path) -> Result<(String, ExitCode), Failure> {
+/// Returns the summary and the exit code.
+fn export(directory: &Path, file: Option<&Path>) -> Result<(String, ExitCode), Failure> {
     let (log, store) = (directory.join("log"), directory.join("store"));
     if !log.is_dir() || !store.is_dir() {
         return Err(format!("{} is not a data directory", directory.display()).into());
     }
     rocks::check_format(&store)?;
-    let (log, recovered) = SegmentLog::recover(&log, LogSettings::default())?;
-    let store = RocksStore::open(&store, &RocksSettings::default())?;
-    let (mut output, mut written) = (BufWriter::new(std::io::stdout().lock()), Ok(()));
-    let (mut keys, mut left_out, mut failed, mut split_off) = (0_u64, 0, Vec::new(), BTreeSet::new());
-    let mut groups = BTreeMap::from_iter(StateMachine::list(&store)?.into_iter().map(|name| (name.group, None)));
-    groups.extend(recovered.replicas.iter().map(|replica| (replica.replica.group, Some(replica))));
-    for (group, replica) in groups {
-        let mut export = || -> Result<u64, Failure> {
-            let replica = replica.ok_or("the log lacks the replica")?;
-            let machine = StateMachine::open(store.clone(), group)?;
-            let machine = machine.filter(|it| it.name() == replica.replica && it.state().applied >= replica.truncated);
-            let machine = machine.ok_or("the data store lacks the replica")?;
-            let mut unapplied = entries_after(&log.reader(), group, machine.state().applied)?;
-            split_off.extend(follow_splits(&log.reader(), &recovered.replicas, &mut unapplied)?);
-            Ok(machine.salvage(&unapplied, &mut |key, row| {
-                keys += 1;
-                if written.is_ok() {
-                    written = writeln!(output, "{}", line(key, &row));
-                }
-            })?)
-        };
-        match export() {
-            Ok(count) => left_out += count,
-            Err(error) => failed.push((group, error)),
-        }
-    }
-    // The store still has the keys of such a group in its parent.
-    failed.retain(|(group, _)| !split_off.contains(group));
-    let mut report = Vec::from_iter(
-        failed.iter().map(|(group, error)| format!("scatter-node: cannot export group {group}: {error}")),
+    let log = ReadOnlyLog::open(&log)?;
+    let scratch = file.and_then(Path::parent).map_or_else(std::env::temp_dir, |parent| Path::new(".").join(parent));
+    let store = rocks::open_read_only(&store, &scratch)?;
+    let blocks = store.lost_spans().len();
+    let Counts { exported, unknown, bound, gaps } = match file {
+        Some(file) => write_file(store, &log, file)?,
+        None => write_keys(store, &log, io::stdout().lock())?,
+    };
+    let summary = format!(
+        "exported keys: {exported}; damaged blocks: {blocks}; keys with unfinished writes: {unknown}; \
+         keys of sessions: {bound}"
     );
-    written.and_then(|()| output.flush())?;
-    let (code, blocks) = (ExitCode::from(u8::from(!report.is_empty())), store.lost_spans().len());
-    report.push(format!("exported keys: {keys}; damaged blocks: {blocks}; keys with unfinished writes: {left_out}"));
-    Ok((report.join("\n"), code))
+    if unknown + gaps == 0 {
+        return Ok((summary, ExitCode::SUCCESS));
+    }
+    let warning = "scatter-node: the output is valid, but may lack acknowledged writes";
+    Ok((format!("{warning}\n{summary}"), ExitCode::FAILURE))
 }
 
-/// Appends the logs of all groups that `entries` split off, directly or not. Returns these groups.
-fn follow_splits(
-    log: &LogReader,
-    replicas: &[RecoveredReplica],
-    entries: &mut Vec<Entry>,
-) -> Result<BTreeSet<GroupId>, Failure> {
-    let (mut children, mut next) = (BTreeSet::new(), 0);
-    while let Some(entry) = entries.get(next) {
-        next += 1;
-        if entry.kind != EntryKind::Split {
-            continue;
-        }
-        let child = Split::from_all(entry.body.clone()).ok().ok_or("a split cannot be decoded")?.child;
-        let found = replicas.iter().find(|it| it.replica.group == child);
-        // The split stands for the child's first slot.
-        if !found.is_some_and(|it| it.replica.incarnation == Incarnation(1) && it.truncated <= Slot(1)) {
-            return Err(format!("the log lacks entries of group {child}, which was split off").into());
-        }
-        if children.insert(child) {
-            entries.extend(entries_after(log, child, Slot(1))?);
-        }
-    }
-    Ok(children)
+#[derive(Default)]
+struct Counts {
+    exported: u64,
+    unknown: u64,
+    bound: u64,
+    /// The lost spans and the groups whose keys cannot be named.
+    gaps: u64,
 }
 
-fn entries_after(log: &LogReader, group: GroupId, mut last: Slot) -> Result<Vec<Entry>, Failure> {
-    let mut entries = Vec::new();
-    loop {
-        let read = log.read(group, last.next(), LOG_READ_BYTES)?;
-        let Some((slot, ..)) = read.last() else { return Ok(entries) };
-        last = *slot;
-        entries.extend(read.into_iter().map(|(_, _, entry)| entry));
-    }
+/// Like [`write_keys`], but creates a private file, and removes it after a failure.
+fn write_file(store: Overlay, log: &ReadOnlyLog, path: &Path) -> Result<Counts, Failure> {
+    let failed = |error: io::Error| format!("cannot create {}: {error}", path.display());
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
+    let written =
+        write_keys(store, log, &file).and_then(|counts| Ok(file.sync_all().map(|()| counts).map_err(failed)?));
+    written.inspect_err(|_| drop(std::fs::remove_file(path)))
+}
+
+/// Writes the current keys to `output`, and lists all other findings on standard error.
+fn write_keys(store: Overlay, log: &ReadOnlyLog, output: impl Write) -> Result<Counts, Failure> {
+    let (mut output, mut omissions) = (BufWriter::new(output), BufWriter::new(io::stderr().lock()));
+    let (mut counts, mut written) = (Counts::default(), Ok(()));
+    let read = |group, first| -> Result<_, Failure> {
+        let entries = log.reader.read(group, first, LOG_READ_BYTES)?;
+        Ok(entries.into_iter().map(|(slot, _, entry)| (slot, entry)).collect())
+    };
+    salvage(store, &log.recovered, &read, MAX_REPLAY_BYTES, &mut |finding| {
+        let bound = |key: Option<Key>, end: &str| key.map_or_else(|| end.to_owned(), |key| name(&key).to_string());
+        let (count, omission) = match finding {
+            Finding::Current(key, row) => {
+                counts.exported += 1;
+                if written.is_ok() {
+                    written = writeln!(output, "{}", line(&key, &row));
+                }
+                return;
+            }
+            Finding::Bound(key) => (&mut counts.bound, format!("key of a session: {}", name(&key))),
+            Finding::Unknown(key) => (&mut counts.unknown, format!("unfinished write: {}", name(&key))),
+            Finding::Lost { group, after, before } => {
+                let (after, before) = (bound(after, "its start"), bound(before, "its end"));
+                (&mut counts.gaps, format!("lost keys: in group {group} between {after} and {before}"))
+            }
+            Finding::Incomplete(group, why) => (&mut counts.gaps, format!("cannot export group {group}: {why}")),
+        };
+        *count += 1;
+        drop(writeln!(omissions, "{omission}"));
+    })?;
+    written.and_then(|()| output.flush()).map_err(|error| format!("cannot write the keys: {error}"))?;
+    Ok(counts)
+}
+
+fn name(key: &Key) -> Value {
+    with_field(json!({}), "key", key.bytes())
 }
 
 fn line(key: &Key, row: &KeyRow) -> Value {
-    let mut line = json!({ "ttl_ms": row.ttl_ms });
-    let meta = Some(("meta", row.attributes.meta())).filter(|(_, meta)| !meta.is_empty());
-    for (name, bytes) in [("key", &key.bytes()[..]), ("value", &row.value[..])].into_iter().chain(meta) {
-        match std::str::from_utf8(bytes) {
-            Ok(text) => line[name] = text.into(),
-            Err(_) => line[format!("{name}_base64")] = base64(bytes).into(),
-        }
+    let mut line = with_field(name(key), "value", &row.value);
+    line["ttl_ms"] = row.ttl_ms.into();
+    let meta = row.attributes.meta();
+    if meta.is_empty() { line } else { with_field(line, "meta", meta) }
+}
+
+fn with_field(mut object: Value, name: &str, bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object[name] = text.into(),
+        Err(_) => object[format!("{name}_base64")] = base64(bytes).into(),
     }
-    line
+    object
 }
 
 fn base64(bytes: &[u8]) -> String {

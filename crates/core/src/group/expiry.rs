@@ -162,7 +162,7 @@ impl<S: Store> StateMachine<S> {
         Ok(scan.due)
     }
 
-    pub(super) fn is_sole_voter(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         self.state().configuration.voters().all(|voter| voter.node == self.name().node)
     }
 

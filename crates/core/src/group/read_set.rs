@@ -1,7 +1,7 @@
 //! Predicts the store keys that applying an entry will look up, so that the I/O layer can read them in advance.
 //!
-//! For the applier, the prediction is only a hint. A [salvage](super::StateMachine::salvage) relies on it to include
-//! every key that an entry can change, unless a transaction has locked that key.
+//! For the applier, the prediction is only a hint. A [salvage](crate::salvage) relies on it to include every key that
+//! an entry can change, unless a transaction has locked that key.
 
 use super::layout::{self, Keyspace};
 use super::{Expiry, TabletMap, idempotency, kv, value};

@@ -1,86 +1,81 @@
-//! Lists the keys of a damaged sole voter whose stored values are certainly current.
+//! Lists the keys of one state machine for a [salvage](crate::salvage).
 
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::value::ValueHeader;
-use super::{Configuration, StateMachine, read_set};
-use crate::codec::Decode;
-use crate::entry::{Entry, EntryKind};
-use crate::planted::{Bug, OrBug};
+use super::{StateMachine, read_set};
+use crate::entry::Entry;
 use crate::ring::{Key, Position};
-use crate::store::{Read, Store, StoreError, Visit};
-use crate::txn::KeyRow;
+use crate::salvage::Finding;
+use crate::store::{Store, StoreError, Visit, check_lost};
+use crate::types::Slot;
 use bytes::Bytes;
+use scatter_protocol::chain::is_backed_up;
 use std::collections::BTreeSet;
 
 impl<S: Store> StateMachine<S> {
-    /// Visits the keys outside the lost spans. `unapplied` are all entries in the log after the applied slot, and all
-    /// entries of the groups that they split off. The keys that they name are left out, and so are locked keys. Returns
-    /// the number of stored keys that were left out for these two reasons. Fails if any key could be outdated.
-    pub fn salvage(&self, unapplied: &[Entry], visit: &mut dyn FnMut(&Key, KeyRow)) -> Result<u64, StoreError> {
-        let (state, tablets) = (self.state(), self.tablets());
-        let stays_alone = |next: Configuration| next.voters().all(|voter| voter.node == self.name().node);
-        let restructures = |Entry { kind, body, .. }: &Entry| {
-            kind.moves_positions() && *kind != EntryKind::Split
-                || *kind == EntryKind::Configuration && !Configuration::from_all(body.clone()).is_ok_and(stays_alone)
-        };
-        let obstacles = [
-            (!self.is_sole_voter(), "the group has other voters"),
-            (state.sealed().is_some() || unapplied.iter().any(restructures), "a change of the group is unfinished"),
-            (self.is_stale(), "the records of unfinished transactions may be lost"),
-        ];
-        if let Some((_, obstacle)) = obstacles.iter().find(|(applies, _)| *applies) {
-            return Err(StoreError::Failed((*obstacle).to_owned()));
+    /// Returns the served keys that `entries` may read or write, each with a flag that is true if its record is lost.
+    pub(crate) fn named_keys(&self, entries: &[(Slot, Entry)]) -> impl Iterator<Item = (Key, bool)> + use<S> {
+        let lost = self.store().lost_spans();
+        let lookups = read_set(&self.readable_tablets(), entries.iter().map(|(_, entry)| entry)).into_iter();
+        let values = lookups.map(|lookup| lookup.key).filter(|at| at[KEYSPACE_PREFIX - 1] == Keyspace::Values as u8);
+        values.filter_map(move |at| Some((key_at(&at)?, check_lost(&lost, &at, &at, true).is_err())))
+    }
+
+    /// Returns true if the range that is sealed for a transfer has not reached a target on this node.
+    pub(crate) fn withholds_range(&self) -> bool {
+        self.state().sealed().is_some() && self.pending_exported().is_none()
+    }
+
+    /// Reports the served keys other than `unknown`, and the lost spans between them, in ring order.
+    pub(crate) fn salvage(&self, unknown: &BTreeSet<Key>, visit: &mut dyn FnMut(Finding)) -> Result<(), StoreError> {
+        if self.is_stale() {
+            return Err(StoreError::Damaged);
         }
-        let named = BTreeSet::from_iter(read_set(tablets, unapplied).into_iter().map(|lookup| lookup.key));
-        let mut left_out = 0;
-        let mut visit_record = |at: &[u8], record: &[u8]| {
-            let position = &at[KEYSPACE_PREFIX..];
-            let (key, piece) = Position(Bytes::copy_from_slice(position)).key().zip(tablets.find(position))?;
+        let (tablets, group, mut lost) = (self.readable_tablets(), self.name().group, self.store().lost_spans());
+        lost.sort();
+        // The last readable key, and whether a lost span follows it.
+        let (mut previous, mut is_in_gap) = (None, false);
+        let mut visit_record = |at: &[u8], record: &[u8], follows_gap: bool| {
+            let (key, piece) = key_at(at).zip(tablets.find(&at[KEYSPACE_PREFIX..]))?;
             let (header, payload_at) = ValueHeader::parse(record)?;
-            let is_named = named.contains(at).or_bug(Bug::SalvageIgnoresLog, || false);
-            if is_named || self.transactions().writer(&key).is_some() {
-                left_out += 1;
-            } else {
+            let after = previous.replace(key.clone());
+            if follows_gap {
+                visit(Finding::Lost { group, after, before: Some(key.clone()) });
+            }
+            if unknown.contains(&key) {
+                return Some(());
+            }
+            if is_backed_up(header.extras.session.map(|_| header.extras.on_end)) {
                 let payload = Bytes::copy_from_slice(&record[payload_at..]);
-                visit(&key, header.row(piece.location(), state.log_time, payload));
+                visit(Finding::Current(key, header.row(piece.location(), self.state().log_time, payload)));
+            } else {
+                visit(Finding::Bound(key));
             }
             Some(())
         };
-        for (start, end, _) in layout::ring_spans(tablets, Keyspace::Values) {
-            // A scan's records are valid only if it succeeds, so a first pass finds the unknown damage.
-            loop {
-                let known = self.store().lost_spans().len();
-                match self.scan_readable(&start, &end, &mut |_, _| Some(())) {
-                    Err(_) if self.store().lost_spans().len() > known => {}
-                    result => break result?,
+        for (mut next, end, _) in layout::ring_spans(&tablets, Keyspace::Values) {
+            let inside = Vec::from_iter(lost.iter().filter(|(from, to)| *from < end && next < *to));
+            for gap in inside.into_iter().map(Some).chain([None]) {
+                let mut is_valid = true;
+                self.store().scan(&next, gap.map_or(&end, |(from, _)| from), &mut |at, record| {
+                    is_valid = visit_record(at, record, std::mem::take(&mut is_in_gap)).is_some();
+                    if is_valid { Visit::Continue } else { Visit::Stop }
+                })?;
+                if !is_valid {
+                    return Err(corrupt("a value record"));
+                }
+                if let Some((_, to)) = gap {
+                    (next, is_in_gap) = (next.max(to.clone()), true);
                 }
             }
-            self.scan_readable(&start, &end, &mut visit_record)?;
         }
-        Ok(left_out)
+        if is_in_gap {
+            visit(Finding::Lost { group, after: previous, before: None });
+        }
+        Ok(())
     }
+}
 
-    /// Visits the records from `start` to `end` outside the lost spans. `visit` returns `None` for a corrupt record.
-    fn scan_readable(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut impl FnMut(&[u8], &[u8]) -> Option<()>,
-    ) -> Result<(), StoreError> {
-        let (view, mut lost) = (self.store().view(), self.store().lost_spans());
-        lost.push((end.to_vec(), end.to_vec()));
-        lost.sort();
-        let (mut next, mut is_valid) = (start, true);
-        for (from, to) in &lost {
-            let stop = end.min(&from[..]);
-            if next < stop {
-                view.scan(next, stop, &mut |at, record| {
-                    is_valid &= visit(at, record).is_some();
-                    Visit::Continue
-                })?;
-            }
-            next = next.max(&to[..]);
-        }
-        if is_valid { Ok(()) } else { Err(corrupt("a value record")) }
-    }
+fn key_at(store_key: &[u8]) -> Option<Key> {
+    Position(Bytes::copy_from_slice(&store_key[KEYSPACE_PREFIX..])).key()
 }

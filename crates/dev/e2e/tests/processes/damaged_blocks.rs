@@ -1,13 +1,13 @@
 //! Flipped bits in table files that several groups share.
 
+use crate::salvage::{Salvaged, salvage};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries, text};
 use scatter_e2e::operator::Operator;
-use scatter_e2e::{http, programs, small_disk, wait};
-use serde_json::{Value, json};
+use scatter_e2e::{http, small_disk, wait};
+use serde_json::json;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
-use std::process::Command;
 
 /// The key prefixes of the three groups.
 const PREFIXES: [&str; 3] = ["d/a", "d/b", "d/c"];
@@ -230,6 +230,7 @@ fn damaged_metadata_on_all_nodes_costs_nothing() {
             std::fs::write(path, table).expect("written");
         }
     }
+    assert!(salvage(&cluster.nodes[0]).log.contains("other voters"), "the metadata is readable");
     cluster.start_nodes();
     cluster.nodes.iter().for_each(|node| node.wait_for_log("restored a damaged block"));
     assert_eq!(Vec::from_iter(cluster.nodes.iter().map(Member::id)), ids);
@@ -301,17 +302,14 @@ fn a_sole_voter_keeps_what_it_has() {
     });
 
     assert!(ring.cluster.nodes[0].terminate().success());
-    let mut salvage = Command::new(programs::path("scatter-node"));
-    let salvaged = salvage.arg("salvage").arg(&ring.cluster.nodes[0].data).output().expect("it runs");
-    assert!(salvaged.status.success(), "{}", String::from_utf8_lossy(&salvaged.stderr));
+    let Salvaged { code, lines, log } = salvage(&ring.cluster.nodes[0]);
+    let gap = format!("between {} and {}", json!({ "key": key(lost - 1) }), json!({ "key": key(lost + 1) }));
+    assert!(code == Some(1) && log.contains(&gap), "{log}");
     let expected = (0..3 * KEYS_PER_GROUP).filter(|number| *number != lost).map(|number| match key(number) {
         key if number == lost + 5 => json!({ "key": key, "value": "new", "ttl_ms": null }),
         key => json!({ "key": key, "value_base64": BASE64_STANDARD.encode(value(number)), "ttl_ms": null }),
     });
-    let lines = serde_json::Deserializer::from_slice(&salvaged.stdout).into_iter::<Value>();
-    let mut lines = Vec::from_iter(lines.map(|line| line.expect("JSON")));
-    lines.sort_by_key(|line| text(&line["key"]));
-    assert!(lines.into_iter().eq(expected), "{}", String::from_utf8_lossy(&salvaged.stderr));
+    assert!(lines.into_iter().eq(expected), "{log}");
 
     // The operator accepts the loss.
     std::fs::remove_dir_all(ring.cluster.nodes[0].data.join("store/damaged-blocks")).expect("removed");
@@ -333,16 +331,17 @@ fn a_sole_voter_that_halts_before_a_split_is_salvaged() {
     put_with_retries(address, &key(late), b"new");
     ring.cluster.nodes[0].kill();
     assert!(written.contains(&ring.flip_bit_of_stopped(0, 1)));
+    let before_discovery = salvage(&ring.cluster.nodes[0]);
     ring.cluster.nodes[0].start();
     ring.cluster.nodes[0].wait_for_log("it is quarantined");
     assert!(ring.cluster.nodes[0].terminate().success());
 
-    let mut salvage = Command::new(programs::path("scatter-node"));
-    let salvaged = salvage.arg("salvage").arg(&ring.cluster.nodes[0].data).output().expect("it runs");
-    assert!(salvaged.status.success(), "{}", String::from_utf8_lossy(&salvaged.stderr));
-    let lines = serde_json::Deserializer::from_slice(&salvaged.stdout).into_iter::<Value>();
-    let mut keys = Vec::from_iter(lines.map(|line| text(&line.expect("JSON")["key"])));
-    keys.sort();
-    let current = (0..3 * KEYS_PER_GROUP).filter(|at| !written.contains(at) && *at != late);
-    assert_eq!(keys, Vec::from_iter(current.map(key)));
+    for Salvaged { code, lines, log } in [before_discovery, salvage(&ring.cluster.nodes[0])] {
+        let (unknown, current): (Vec<_>, _) =
+            (0..3 * KEYS_PER_GROUP).partition(|at| written.contains(at) || *at == late);
+        assert!(lines.iter().map(|line| text(&line["key"])).eq(current.into_iter().map(key)), "{log}");
+        let listed = log.lines().filter_map(|line| line.strip_prefix("unfinished write: "));
+        assert!(listed.eq(unknown.into_iter().map(|at| json!({ "key": key(at) }).to_string())), "{log}");
+        assert_eq!(code, Some(1));
+    }
 }

@@ -47,6 +47,7 @@ mod requests;
 mod reshaping;
 mod restore_drill;
 mod returning_voters;
+mod salvage;
 mod scale_out;
 mod scans;
 mod security;

@@ -96,6 +96,16 @@ fn a_page_that_a_read_meets_costs_a_rebuild() {
 }
 
 #[test]
+fn a_page_that_a_salvage_meets_costs_one_key() {
+    let Some(mut setup) = Setup::new(1, &[], |_| {}) else { return };
+    let (table, at, _) = setup.locate("store");
+    setup.volume.break_page(&table, at).expect("broken");
+    let crate::salvage::Salvaged { code, lines, log } = crate::salvage::salvage(setup.node());
+    let expected = (0..KEYS).filter(|at| *at != VICTIM).map(key);
+    assert!(code == Some(1) && lines.iter().map(|line| line["key"].clone()).eq(expected), "{log}");
+}
+
+#[test]
 fn a_page_that_a_compaction_meets_costs_a_rebuild() {
     let Some(mut setup) = Setup::new(3, &[], |_| {}) else { return };
     setup.start_with_bad_value();

@@ -91,11 +91,43 @@ pub(crate) fn lock(path: &Path) -> Result<File, LogError> {
     let lock_path = path.join(LOCK_NAME);
     let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&lock_path);
     let lock = opened.map_err(|error| LogError::from_io("open", &lock_path, &error))?;
-    match lock.try_lock() {
-        Ok(()) => Ok(lock),
-        Err(TryLockError::WouldBlock) => Err(LogError::Locked { path: path.to_owned() }),
-        Err(TryLockError::Error(error)) => Err(LogError::from_io("lock", &lock_path, &error)),
+    lock.try_lock().map(|()| lock).map_err(|error| lock_error(path, error))
+}
+
+/// Like [`lock`], but admits other readers and writes nothing. No node is running if the lock file is missing.
+pub(super) fn lock_shared(path: &Path) -> Result<Option<File>, LogError> {
+    let lock_path = path.join(LOCK_NAME);
+    match File::open(&lock_path) {
+        Ok(lock) => lock.try_lock_shared().map(|()| Some(lock)).map_err(|error| lock_error(path, error)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(LogError::from_io("open", &lock_path, &error)),
     }
+}
+
+fn lock_error(path: &Path, error: TryLockError) -> LogError {
+    match error {
+        TryLockError::WouldBlock => LogError::Locked { path: path.to_owned() },
+        TryLockError::Error(error) => LogError::from_io("lock", &path.join(LOCK_NAME), &error),
+    }
+}
+
+/// Opens all segment files in `directory` for reading.
+pub(super) fn read_only_segment_files(directory: &Path) -> Result<Vec<SegmentFile>, LogError> {
+    let failed = |error: std::io::Error| LogError::from_io("list", directory, &error);
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).map_err(failed)? {
+        let path = entry.map_err(failed)?.path();
+        if path.file_name().and_then(|name| segment_number(name.to_str()?)).is_some() {
+            let file = File::open(&path).map_err(|error| LogError::from_io("open", &path, &error))?;
+            let capacity = file.metadata().map_err(|error| LogError::from_io("inspect", &path, &error))?.len();
+            files.push(SegmentFile { file, path, capacity, is_copied: false });
+        }
+    }
+    Ok(files)
+}
+
+fn segment_number(name: &str) -> Option<u64> {
+    name.strip_suffix(SEGMENT_SUFFIX)?.parse().ok()
 }
 
 /// The log directory, exclusively locked by this process.
@@ -143,7 +175,7 @@ impl Directory {
             let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
             if name.ends_with(UNFINISHED_SUFFIX) {
                 std::fs::remove_file(&path).map_err(|error| LogError::from_io("remove", &path, &error))?;
-            } else if let Some(number) = name.strip_suffix(SEGMENT_SUFFIX).and_then(|number| number.parse().ok()) {
+            } else if let Some(number) = segment_number(name) {
                 self.next_number.fetch_max(u64::saturating_add(number, 1), Ordering::Relaxed);
                 let file = OpenOptions::new().read(true).write(true).open(&path);
                 let file = file.map_err(|error| LogError::from_io("open", &path, &error))?;
@@ -265,8 +297,13 @@ pub(super) struct MarkFile {
 impl MarkFile {
     /// Opens the mark file, or returns `None` if it does not exist. Fails if neither copy is valid.
     pub(super) fn open(directory: &Directory) -> Result<Option<Self>, LogError> {
-        let path = directory.path.join(MARK_NAME);
-        let file = match OpenOptions::new().read(true).write(true).open(&path) {
+        Self::open_in(&directory.path, true)
+    }
+
+    /// Like [`Self::open`], but neither repairs nor can advance the mark unless `is_writable` is set.
+    pub(super) fn open_in(directory: &Path, is_writable: bool) -> Result<Option<Self>, LogError> {
+        let path = directory.join(MARK_NAME);
+        let file = match OpenOptions::new().read(true).write(is_writable).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(LogError::from_io("open", &path, &error)),
@@ -287,7 +324,7 @@ impl MarkFile {
                 newest = Some(mark);
             }
         }
-        if newest.is_some() && matches!(why, LogError::Transient(_)) {
+        if is_writable && newest.is_some() && matches!(why, LogError::Transient(_)) {
             // An update of the unreadable copy would fail.
             let erased = BadPages::find(&path).and_then(|bad| bad.erase(&path));
             erased.unwrap_or_else(|error| tracing::warn!(%error, "cannot repair the log's mark file"));

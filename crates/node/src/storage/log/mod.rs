@@ -25,6 +25,7 @@ mod directory;
 mod format;
 mod pool;
 mod preallocation;
+mod read_only;
 mod reader;
 mod recovery;
 mod segments;
@@ -33,6 +34,7 @@ mod state;
 mod tests;
 
 pub(crate) use directory::lock;
+pub use read_only::ReadOnlyLog;
 pub use reader::LogReader;
 pub use segments::SegmentLog;
 

@@ -42,6 +42,19 @@ struct End {
     chain: u32,
 }
 
+/// The result of replaying all live segments.
+struct Replayed {
+    state: State,
+    /// The head, its contents and the end of its records.
+    active: ActiveSegment,
+    bytes: Bytes,
+    end: End,
+    /// The offset of the first record that is not known to be durable.
+    unproven: Option<usize>,
+    /// The bad pages of each segment. They hold no needed record.
+    bad: Vec<(Arc<SegmentFile>, BadPages)>,
+}
+
 /// A callback that receives the number of files read so far and the total.
 type Progress<'a> = &'a dyn Fn(usize, usize);
 
@@ -59,16 +72,35 @@ pub(super) fn recover(
         None => return Err(LogError::Corrupt(format!("{} has segments but no mark file", path.display()))),
     };
     let last_id = candidates.keys().next_back().copied().unwrap_or(0);
-    let (head, begun_later) = find_head(&mut candidates, &mut free)?;
-    let proven = mark.mark.durable.max(begun_later.map_or(0, |first_sequence| first_sequence - 1));
+    let (head, proven) = find_proven_head(&mut candidates, &mut free, &mark)?;
     let Some(head) = head else {
-        if proven > 0 {
-            return Err(LogError::Corrupt(format!("all {proven} fsynced records are missing")));
-        }
         free.extend(candidates.into_values().map(|candidate| candidate.file));
         return create_empty(settings, directory, mark, free, last_id);
     };
     reopen(settings, directory, mark, head, candidates, free, proven, last_id, progress)
+}
+
+/// Returns the state that [`recover`] would find, but changes no file.
+pub(super) fn read(files: Vec<SegmentFile>, mark: &MarkFile) -> Result<State, LogError> {
+    let (mut candidates, mut free) = sort_files(files, Some(mark))?;
+    match find_proven_head(&mut candidates, &mut free, mark)? {
+        (Some(head), proven) => Ok(replay_all(head, &mut candidates, proven, &|_, _| {})?.state),
+        (None, _) => Ok(State::default()),
+    }
+}
+
+/// Like [`find_head`], but the second result is the highest sequence number that is known to be durable.
+fn find_proven_head(
+    candidates: &mut BTreeMap<u32, Candidate>,
+    free: &mut Vec<SegmentFile>,
+    mark: &MarkFile,
+) -> Result<(Option<Head>, u64), LogError> {
+    let (head, begun_later) = find_head(candidates, free)?;
+    let proven = mark.mark.durable.max(begun_later.map_or(0, |first_sequence| first_sequence - 1));
+    if head.is_none() && proven > 0 {
+        return Err(LogError::Corrupt(format!("all {proven} fsynced records are missing")));
+    }
+    Ok((head, proven))
 }
 
 /// Returns the files that have a valid header, keyed by segment ID, and the files that are free for reuse.
@@ -153,17 +185,47 @@ fn reopen(
     last_id: u32,
     progress: Progress<'_>,
 ) -> Result<(SegmentLog, Recovered), LogError> {
+    let Replayed { state, active, bytes, end, unproven, bad } = replay_all(head, &mut candidates, proven, progress)?;
+    free.extend(candidates.into_values().map(|candidate| candidate.file));
+    bad.into_iter().try_for_each(|(file, pages)| file.erase(&pages))?;
+    if let Some(from) = unproven {
+        // Rewrite and fsync the records that are not known to be durable. An fsync alone is not enough: if an earlier
+        // fsync failed, the kernel might treat unwritten pages as clean. These records can mark older segments as free,
+        // so the records must be durable before those segments are reused.
+        active.file.write_at(&bytes[from..end.offset], from as u64)?;
+        active.file.fsync()?;
+    }
+    drop(bytes);
+    free.iter().try_for_each(|file| erase_header_if_torn(file, active.header.id))?;
+
+    let pool = Pool::new(directory.clone(), settings.clone(), free);
+    let mut log = SegmentLog::new(settings, directory, mark, pool, state);
+    log.last_id = last_id;
+    log.sequence = end.sequence;
+    log.chain = end.chain;
+    log.durable = proven;
+    log.active = Some(active);
+    let recovered = open_for_appending(&mut log)?;
+    Ok((log, recovered))
+}
+
+/// Replays the head and the segments that its checkpoint lists, which leave `candidates`. Changes no file.
+fn replay_all(
+    head: Head,
+    candidates: &mut BTreeMap<u32, Candidate>,
+    proven: u64,
+    progress: Progress<'_>,
+) -> Result<Replayed, LogError> {
     let extents = head.checkpoint.segments.clone();
     let mut state = State::from_checkpoint(head.checkpoint);
-    let all = extents.len() + 1;
+    let (all, mut bad) = (extents.len() + 1, Vec::new());
     for (read, extent) in extents.into_iter().enumerate() {
         progress(read, all);
         let Some(Candidate { header, file }) = candidates.remove(&extent.id) else {
             return Err(LogError::Corrupt(format!("segment {} is missing", extent.id)));
         };
-        replay_closed(&mut state, extent, header, file)?;
+        bad.push(replay_closed(&mut state, extent, header, file)?);
     }
-    free.extend(candidates.into_values().map(|candidate| candidate.file));
 
     progress(all - 1, all);
     let file = Arc::new(head.file);
@@ -189,27 +251,10 @@ fn reopen(
     if head.bad.count() > 0 && may_continue {
         return Err(LogError::Corrupt(format!("{}: record {} is unreadable", file.path.display(), end.sequence + 1)));
     }
-    file.erase(&head.bad)?;
-    if let Some(from) = unproven {
-        // Rewrite and fsync the records that are not known to be durable. An fsync alone is not enough: if an earlier
-        // fsync failed, the kernel might treat unwritten pages as clean. These records can mark older segments as free,
-        // so the records must be durable before those segments are reused.
-        file.write_at(&head.bytes[from..end.offset], from as u64)?;
-        file.fsync()?;
-    }
     state.written = (head.header.id, u32::try_from(end.offset).unwrap_or(u32::MAX));
-    drop(head.bytes);
-    free.iter().try_for_each(|file| erase_header_if_torn(file, head.header.id))?;
-
-    let pool = Pool::new(directory.clone(), settings.clone(), free);
-    let mut log = SegmentLog::new(settings, directory, mark, pool, state);
-    log.last_id = last_id;
-    log.sequence = end.sequence;
-    log.chain = end.chain;
-    log.durable = proven;
-    log.active = Some(ActiveSegment { file, header: head.header, written: end.offset });
-    let recovered = open_for_appending(&mut log)?;
-    Ok((log, recovered))
+    bad.push((file.clone(), head.bad));
+    let active = ActiveSegment { file, header: head.header, written: end.offset };
+    Ok(Replayed { state, active, bytes: head.bytes, end, unproven, bad })
 }
 
 /// Erases the header of `file` if it holds a torn segment that is newer than `head`, the newest valid segment.
@@ -254,7 +299,12 @@ fn open_for_appending(log: &mut SegmentLog) -> Result<Recovered, LogError> {
 }
 
 /// Replays a closed segment. It was fully fsynced before its successor started, so every record must be valid.
-fn replay_closed(state: &mut State, extent: Extent, header: SegmentHeader, file: SegmentFile) -> Result<(), LogError> {
+fn replay_closed(
+    state: &mut State,
+    extent: Extent,
+    header: SegmentHeader,
+    file: SegmentFile,
+) -> Result<(Arc<SegmentFile>, BadPages), LogError> {
     let corrupt = |what: &str| LogError::Corrupt(format!("{}: {what}", file.path.display()));
     if u64::from(extent.end) > file.capacity || header.first_sequence != extent.first_sequence {
         return Err(corrupt("the segment does not match the checkpoint"));
@@ -269,7 +319,7 @@ fn replay_closed(state: &mut State, extent: Extent, header: SegmentHeader, file:
     if end.sequence != extent.last_sequence || end.chain != extent.chain {
         return Err(LogError::Corrupt(format!("{}: record {} is invalid", file.path.display(), end.sequence + 1)));
     }
-    file.erase(&bad)
+    Ok((file, bad))
 }
 
 /// Calls `visit` for each record of a segment. Stops at the first record that is invalid, is out of sequence, or does
@@ -349,7 +399,7 @@ fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Re
 }
 
 /// Converts the log state to the core's recovery input, without entries.
-fn collect(state: &State) -> Recovered {
+pub(super) fn collect(state: &State) -> Recovered {
     let replica = |replica: &Replica| RecoveredReplica {
         omitted_through: Slot(0),
         omitted_bytes: 0,

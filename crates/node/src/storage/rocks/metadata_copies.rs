@@ -49,6 +49,13 @@ pub(super) fn ensure(store: &Path, name: &str, table: &LiveFile) -> Result<()> {
     directories::fsync(&store.join(DIRECTORY))
 }
 
+/// Gives the store `to` the copy that the store `from` has of an SST file's metadata, if that copy is readable.
+pub(super) fn duplicate(from: &Path, to: &Path, name: &str) -> Result<()> {
+    let Ok(copy) = std::fs::read(copy_path(from, name)) else { return Ok(()) };
+    std::fs::create_dir_all(to.join(DIRECTORY))?;
+    std::fs::write(copy_path(to, name), copy)
+}
+
 pub(super) fn remove(store: &Path, name: &str) {
     drop(std::fs::remove_file(copy_path(store, name)));
 }

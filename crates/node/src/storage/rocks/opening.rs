@@ -98,7 +98,7 @@ fn check_tables(path: &Path) -> Result<(), String> {
 ///
 /// The database is opened read-only, because a compaction would race with the caller's use of the files. Read-only mode
 /// does not lock the store, but the lock on the log directory already keeps other processes out.
-fn list_tables(path: &Path, is_strict: bool) -> Result<Vec<LiveFile>, rocksdb::Error> {
+pub(super) fn list_tables(path: &Path, is_strict: bool) -> Result<Vec<LiveFile>, rocksdb::Error> {
     let mut options = Options::default();
     options.set_max_open_files(MIN_OPEN_FILES);
     options.set_skip_stats_update_on_db_open(true);

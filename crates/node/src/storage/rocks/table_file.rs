@@ -73,7 +73,11 @@ impl TableFile {
     /// Opens a file that should have `bytes` bytes. All methods fail with [`ErrorKind::InvalidData`] if the damage is
     /// not confined to data blocks, the index and the filter.
     pub(super) fn open(path: &Path, bytes: u64) -> Result<Self> {
-        let file = File::options().read(true).write(true).open(path)?;
+        Self::new(File::options().read(true).write(true).open(path)?, bytes)
+    }
+
+    /// Like [`Self::open`], for a file that may be read-only.
+    pub(super) fn new(file: File, bytes: u64) -> Result<Self> {
         if file.metadata()?.len() != bytes {
             return Err(unusable("size"));
         }
