@@ -1,7 +1,7 @@
 //! `scatter-node salvage` on the directories of running, crashed and replicated nodes.
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, put_with_retries, text};
-use scatter_e2e::{http, programs};
+use scatter_e2e::{http, programs, wait};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -55,7 +55,8 @@ fn a_crashed_node_yields_all_acknowledged_keys_but_no_lock() {
     node.restart();
     node.wait_ready();
     ["logged", "replaced"].into_iter().for_each(|key| drop(put_with_retries(node.http, key, b"new")));
-    let session = http::Request::new("POST", "/v1/sessions?ttl=600s").call(node.http).expect("a reply").json();
+    let create = || http::Request::new("POST", "/v1/sessions?ttl=600s").call(node.http).ok();
+    let session = wait::until("a session is created", || create().filter(|reply| reply.status < 300)).json();
     for (key, on_end) in [("kept", "keep"), ("lock", "delete"), ("delayed", "15s")] {
         put_with_retries(node.http, &format!("{key}?session={}&on_end={on_end}", text(&session["id"])), b"holder");
     }
