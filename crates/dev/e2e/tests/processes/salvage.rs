@@ -51,12 +51,12 @@ pub(crate) fn salvage(node: &Member) -> Salvaged {
 fn a_crashed_node_yields_all_acknowledged_keys_but_no_lock() {
     let mut cluster = Cluster::start_with(1, &[&NO_POLICIES[..], &[("storage.flush_interval_ms", "3600000")]].concat());
     let (file, node) = (cluster.dir().join("keys.jsonl"), &mut cluster.nodes[0]);
+    let create = || http::Request::new("POST", "/v1/sessions?ttl=600s").call(node.http).ok();
+    let session = wait::until("a session is created", || create().filter(|reply| reply.status < 300)).json();
     ["flushed", "replaced"].into_iter().for_each(|key| drop(put_with_retries(node.http, key, b"old")));
     node.restart();
     node.wait_ready();
     ["logged", "replaced"].into_iter().for_each(|key| drop(put_with_retries(node.http, key, b"new")));
-    let create = || http::Request::new("POST", "/v1/sessions?ttl=600s").call(node.http).ok();
-    let session = wait::until("a session is created", || create().filter(|reply| reply.status < 300)).json();
     for (key, on_end) in [("kept", "keep"), ("lock", "delete"), ("delayed", "15s")] {
         put_with_retries(node.http, &format!("{key}?session={}&on_end={on_end}", text(&session["id"])), b"holder");
     }
