@@ -177,6 +177,9 @@ impl<E: From<StoreError>> Salvage<'_, E> {
             Err(_) if self.applier.halt_failed() => {}
             Err(error) => return Err(error.into()),
         }
+        // Nothing reads the views of checks and cuts here, and each would keep a copy of the overlay.
+        drop(self.applier.take_check_work());
+        self.applier.drop_cuts();
         let reached = self.applier.state(group).map_or(applied, |state| state.applied);
         let done = apply.entries.iter().take_while(|(slot, _)| *slot <= reached);
         *budget = budget.saturating_sub(done.map(|(_, entry)| entry.weight()).sum());

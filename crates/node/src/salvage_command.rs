@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -63,7 +62,7 @@ fn export(directory: &Path, file: Option<&Path>) -> Result<(String, ExitCode), F
     let store = rocks::open_read_only(&store, &scratch)?;
     let blocks = store.lost_spans().len();
     let Counts { exported, unknown, bound, gaps } = match file {
-        Some(file) => write_file(store, &log, file)?,
+        Some(file) => write_file(store, &log, file, &scratch)?,
         None => write_keys(store, &log, io::stdout().lock())?,
     };
     let summary = format!(
@@ -86,13 +85,18 @@ struct Counts {
     gaps: u64,
 }
 
-/// Like [`write_keys`], but creates a private file, and removes it after a failure.
-fn write_file(store: Overlay, log: &ReadOnlyLog, path: &Path) -> Result<Counts, Failure> {
+/// Like [`write_keys`], but creates a private file. It gets its name only once it is complete.
+fn write_file(store: Overlay, log: &ReadOnlyLog, path: &Path, parent: &Path) -> Result<Counts, Failure> {
     let failed = |error: io::Error| format!("cannot create {}: {error}", path.display());
-    let file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
-    let written =
-        write_keys(store, log, &file).and_then(|counts| Ok(file.sync_all().map(|()| counts).map_err(failed)?));
-    written.inspect_err(|_| drop(std::fs::remove_file(path)))
+    if path.symlink_metadata().is_ok() {
+        return Err(failed(io::ErrorKind::AlreadyExists.into()).into());
+    }
+    let file = tempfile::Builder::new().prefix("salvage-").suffix(".partial").tempfile_in(parent).map_err(failed)?;
+    let counts = write_keys(store, log, file.as_file())?;
+    file.as_file().sync_all().map_err(failed)?;
+    file.persist_noclobber(path).map_err(|refusal| failed(refusal.error))?;
+    File::open(parent).and_then(|parent| parent.sync_all()).map_err(failed)?;
+    Ok(counts)
 }
 
 /// Writes the current keys to `output`, and lists all other findings on standard error.
