@@ -962,6 +962,24 @@ bugs! {
     WitnessBlocksDemotion => "witness-blocks-demotion",
     /// The policies decide about a group whose newest members the leader has not applied.
     UnappliedMembersIgnored => "unapplied-members-ignored",
+    /// The promotion of a demoted member waits for its leader's budget.
+    VoteAwaitsBudget => "vote-awaits-budget",
+    /// A restarted node is ready although its shrunken groups have not promoted it.
+    ReadyWithoutVote => "ready-without-vote",
+    /// A voter is demoted although gossip only suspects it.
+    SuspectDemoted => "suspect-demoted",
+    /// The replacement of a dead voter also removes the draining voters, without replacing them.
+    RepairDropsDraining => "repair-drops-draining",
+    /// A drain chooses a node without regard to the zones and hosts of the other voters.
+    DrainIgnoresZones => "drain-ignores-zones",
+    /// A group grows into the zone of its leader, although nodes in other zones are spare.
+    GrowthPrefersOwnZone => "growth-prefers-own-zone",
+    /// A returned member votes beside its replacement, although the group then depends on one zone or host.
+    ReturnIgnoresZones => "return-ignores-zones",
+    /// A failed check withdraws the views of all groups on the node.
+    CheckWithdrawsAllViews => "check-withdraws-all-views",
+    /// A quarantined replica truncates its log, which a lagging member with the only good copy needs.
+    QuarantinedTruncates => "quarantined-truncates",
     /// A copy's window grows although its chunks could delay a heartbeat beyond the election timeout.
     WindowDelaysHeartbeats => "window-delays-heartbeats",
     /// Timeouts do not grow with the round trip.

@@ -6,11 +6,13 @@
 
 mod catching_up;
 mod stalled_voters;
+mod votes;
 
 pub use catching_up::CatchUpTracker;
 pub use stalled_voters::{StallTracker, StalledVoter};
 
 use crate::node::{RebuildStatus, ReplicaStatus};
+use crate::policy::Settings;
 use crate::replica::{Replica, Role};
 use crate::time::Instant;
 use crate::types::Incarnation;
@@ -46,12 +48,17 @@ impl Membership {
 }
 
 /// Returns the reason why the node is not ready, if any. The node is not ready if none of its groups has a leader, or
-/// if it is still catching up after its start. A single leaderless group does not make the node unready, because the
-/// node can serve its other groups.
+/// if it is still catching up or waiting for its votes after its start. A single leaderless group does not make the
+/// node unready, because the node can serve its other groups. `settings` are the [agreed](Settings::agreed) ones.
 ///
 /// A running rebuild also makes the node unready, so that a rolling restart does not stop the nodes with good copies.
-pub fn unready(catching_up: &mut CatchUpTracker, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
-    let lag = catching_up.lag(replicas, now);
+pub fn unready(
+    catching_up: &mut CatchUpTracker,
+    replicas: &[ReplicaStatus],
+    settings: &Settings,
+    now: Instant,
+) -> Option<String> {
+    let lag = catching_up.lag(replicas, now).or_else(|| catching_up.votes.missing(replicas, settings, now));
     let rebuilding = members(replicas).find(|status| status.rebuild == Some(RebuildStatus::Running));
     let lag = rebuilding.map(|it| format!("the node is rebuilding its replica of group {}", it.replica.group)).or(lag);
     if members(replicas).any(|status| status.leader.is_some()) { lag } else { leaderless(replicas).or(lag) }

@@ -91,14 +91,7 @@ impl World {
     /// Stops or resumes serving the replicas whose quarantines have changed, as a node does.
     pub(crate) fn publish_quarantines(&mut self, host: usize, inputs: &[Input]) -> CheckResult {
         // A failed check withdraws views, but causes no input if the replica is already quarantined for its damage.
-        if let Some(process) = self.hosts[host].process.as_mut().filter(|_| self.plan.has_damage)
-            && process.node.groups().any(|group| {
-                let mut outvoted = process.applier.check(group).into_iter().flat_map(|check| check.diverged());
-                outvoted.any(|node| node == process.node.id()) || process.applier.is_diverged(group)
-            })
-        {
-            process.forget_withdrawn_views();
-        }
+        self.hosts[host].process.iter_mut().for_each(|process| process.forget_diverged_views());
         for input in inputs {
             let target = &mut self.hosts[host];
             if let (Input::Quarantined { replica, is_quarantined }, Some(process)) = (input, &mut target.process) {

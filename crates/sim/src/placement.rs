@@ -6,8 +6,9 @@ use crate::invariants::{CheckResult, require, voters};
 use crate::policies::PolicyPlan;
 use crate::random::Random;
 use crate::world::World;
-use scatter_core::policy::{Action, HostId, Proposal, Reason, Settings};
+use scatter_core::policy::{Action, Health, HostId, NodeHint, Proposal, Reason, Settings};
 use scatter_core::types::{GroupId, NodeId};
+use scatter_protocol::placement::{Location, weakened};
 
 /// The size of a disk that no run fills.
 const LARGE_DISK_BYTES: u64 = 1 << 40;
@@ -65,6 +66,62 @@ impl PolicyPlan {
     }
 }
 
+/// A leader's gossip about the nodes of a membership change. Nodes that it does not know are left out.
+struct KnownChange<'a> {
+    before: Vec<&'a NodeHint>,
+    /// The voters that stay, followed by the new ones in the order of their choice.
+    after: Vec<&'a NodeHint>,
+    /// The last of the removed voters.
+    replaced: Option<&'a NodeHint>,
+    /// The other nodes that could vote.
+    spare: Vec<&'a NodeHint>,
+}
+
+fn location(hint: &NodeHint) -> Location<'_> {
+    Location { zone: &hint.zone, host: hint.host }
+}
+
+impl<'a> KnownChange<'a> {
+    fn new(hints: &'a [NodeHint], before: &[NodeId], after: &[NodeId], remove: &[NodeId]) -> Self {
+        let known = |nodes: &[NodeId]| {
+            Vec::from_iter(nodes.iter().filter_map(|node| hints.iter().find(|hint| hint.node == *node)))
+        };
+        let is_spare = |hint: &&NodeHint| hint.usable() && !before.contains(&hint.node) && !after.contains(&hint.node);
+        let spare = hints.iter().filter(is_spare).collect();
+        Self { before: known(before), after: known(after), replaced: known(remove).pop(), spare }
+    }
+
+    /// Returns true if the group would depend more on one zone or machine.
+    fn weakens(&self) -> bool {
+        let locations = |voters: &[&'a NodeHint]| Vec::from_iter(voters.iter().copied().map(location));
+        weakened(&locations(&self.before), &locations(&self.after)).is_some()
+    }
+
+    /// Returns true if `other` is placed better than the last new voter. Only the last choice is made with knowledge
+    /// of all other voters.
+    fn prefers(&self, other: &NodeHint) -> bool {
+        self.after.split_last().is_some_and(|(chosen, others)| {
+            let crowding = |hint| location(hint).crowding(others.iter().copied().map(location));
+            crowding(other) < crowding(chosen)
+        })
+    }
+
+    fn overlooks_better_node(&self) -> bool {
+        self.spare.iter().any(|spare| self.prefers(spare))
+    }
+
+    /// Returns true if a drain worsens the spread without need. A failing voter cannot wait for a better node.
+    fn drains_carelessly(&self) -> bool {
+        self.replaced.is_some_and(|from| !from.degraded && self.prefers(from)) && self.overlooks_better_node()
+    }
+
+    /// Returns true if a group of `size` voters tolerates a failure, but grows into one zone or machine without need.
+    fn grows_carelessly(&self, size: usize) -> bool {
+        let live = self.before.iter().filter(|hint| hint.health == Health::Alive && !hint.stopping).count();
+        live > size / 2 + 1 && self.weakens() && self.overlooks_better_node()
+    }
+}
+
 impl World {
     fn placement_rules(&self) -> Option<(&PolicyPlan, &Topology)> {
         self.plan.policies.as_ref().and_then(|rules| Some((rules, rules.topology.as_ref()?)))
@@ -93,8 +150,8 @@ impl World {
         nodes.iter().filter_map(|node| self.directory.get(node).copied()).collect()
     }
 
-    /// I140: a policy shrinks a group below the target size only by removing dead voters. No optional move worsens the
-    /// spread over zones and machines.
+    /// I140: a policy shrinks a group below the target size only by removing voters that its leader knows to be dead.
+    /// No optional move worsens the spread over zones and machines, and other changes do so only if they must.
     pub(crate) fn check_placement(&self, host: usize, group: GroupId, proposal: &Proposal) -> CheckResult {
         let state = self.hosts[host].process.as_ref().and_then(|process| process.applier.state(group));
         let (Some((rules, _)), Some(state), Action::ChangeMembers { add, remove }) =
@@ -102,20 +159,24 @@ impl World {
         else {
             return Ok(());
         };
-        let before = voters(&state.configuration);
+        let (hints, before) = (self.hints_at(host), voters(&state.configuration));
         let staying = before.iter().copied().filter(|node| !remove.contains(node));
         let after: Vec<NodeId> = staying.chain(add.iter().map(|(node, _)| *node)).collect();
-        let (before, after) = (self.hosts_of(&before), self.hosts_of(&after));
+        let change = KnownChange::new(&hints, &before, &after, remove);
+        let mut removed = change.before.iter().filter(|hint| remove.contains(&hint.node));
         let replaces_dead = matches!(proposal.reason, Reason::MemberLost { .. } | Reason::MemberSuperseded { .. });
-        let is_repair = replaces_dead
-            || matches!(
-                proposal.reason,
-                Reason::BelowTarget { .. } | Reason::Draining { .. } | Reason::MemberReturned { .. }
-            );
-        let least = if replaces_dead { rules.settings.min_size } else { rules.settings.target_size };
-        let keeps_spread = is_repair || rules.crowding(&after) <= rules.crowding(&before);
+        let may_shrink = replaces_dead && removed.all(|hint| matches!(hint.health, Health::Dead { .. }));
+        let least = if may_shrink { rules.settings.min_size } else { rules.settings.target_size };
+        let (before, after) = (self.hosts_of(&before), self.hosts_of(&after));
+        let (from, to) = (rules.crowding(&before), rules.crowding(&after));
+        let is_shrunken = rules.settings.demotes && state.configuration.members.len() > before.len();
+        let keeps_spread = match proposal.reason {
+            Reason::MemberReturned { .. } => !change.weakens(),
+            Reason::Draining { .. } => add.is_empty() || !change.drains_carelessly(),
+            Reason::BelowTarget { .. } => is_shrunken || !change.grows_carelessly(before.len()),
+            _ => replaces_dead || to <= from,
+        };
         require(140, after.len() >= least.min(before.len()) && keeps_spread, || {
-            let (from, to) = (rules.crowding(&before), rules.crowding(&after));
             format!("host {host} moves {group} from {before:?} to {after:?}, crowding {from:?} to {to:?}: {proposal:?}")
         })
     }

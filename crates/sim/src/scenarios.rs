@@ -11,6 +11,7 @@ mod expiry;
 mod fragmentation;
 mod full_disk;
 mod hung_member;
+mod lagging_good_copy;
 mod late_transfer;
 mod leftover_replica;
 mod lock_queue;
@@ -248,6 +249,11 @@ pub enum Scenario {
     Surplus,
     /// A group with default timeouts is spread over distant sites, and then carries large values over thin links.
     RealNetwork,
+    /// The only good copy lags, and a quarantined voter flushes its store while it alone has the missing entries.
+    FlushAfterQuarantine,
+    /// As `FlushAfterQuarantine`, but that voter crashes with its store ahead of its log. The run ends with an excused
+    /// loss, so no profile draws this scenario.
+    CrashAfterQuarantine,
     /// A story of the `short-lived` profile, which runs before the faults.
     Repair(Story),
 }
@@ -345,6 +351,8 @@ impl World {
             Some(Scenario::SessionOutage) => self.with_session_keys(Self::interrupt_sessions),
             Some(Scenario::RealNetwork) => self.use_real_networks(),
             Some(Scenario::Surplus) => self.with_trio(Self::expire_surplus),
+            Some(Scenario::FlushAfterQuarantine) => self.with_short_logs(Self::flush_after_quarantine),
+            Some(Scenario::CrashAfterQuarantine) => self.with_short_logs(Self::crash_after_quarantine),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

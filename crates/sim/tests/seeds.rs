@@ -331,3 +331,18 @@ fn a_loss_that_the_nodes_cannot_prevent_is_excused() {
     });
     assert!(is_reached, "no seed ends with an excused loss");
 }
+
+#[test]
+fn only_a_crash_excuses_the_truncation_of_a_quarantined_log() {
+    catch_panics();
+    for (scenario, is_excused) in [(Scenario::FlushAfterQuarantine, false), (Scenario::CrashAfterQuarantine, true)] {
+        for seed in 1..=4 {
+            let calm = Plan::plain(seed, Some(Profile::Calm));
+            let plan = Plan { duration: 0, has_damage: true, scenario: Some(scenario), ..calm };
+            let report = run_plan(plan, false);
+            assert_eq!(report.failure, None, "{scenario:?}, seed {seed}");
+            assert_eq!(report.has_excused_loss, is_excused, "{scenario:?}, seed {seed}");
+            assert_eq!(report.rebuilds, if is_excused { 0 } else { 2 }, "{scenario:?}, seed {seed}");
+        }
+    }
+}

@@ -5,7 +5,7 @@ use crate::check::{Check, CheckStep};
 use crate::command::CommandOutcome;
 use crate::cut::{CutAction, CutCommand};
 use crate::entry::Entry;
-use crate::group::{Quarantine, StateMachine, StateReader, TabletMap};
+use crate::group::{Piece, Quarantine, StateMachine, StateReader, TabletMap};
 use crate::store::{Read, Store, StoreError};
 use crate::types::{GroupId, ReplicaName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,6 +109,12 @@ impl<S: Store> Applier<S> {
     pub fn check(&self, group: GroupId) -> Option<&Check> {
         let name = self.machines.get(&group)?.name();
         self.checks.latest.get(&group).filter(|local| local.replica == name).map(|local| &local.check)
+    }
+
+    /// Returns the local data that has failed a check.
+    #[must_use]
+    pub fn diverged_pieces(&self) -> &[Piece] {
+        self.checks.quarantine.pieces()
     }
 
     /// Returns true if a local replica holds data that has failed a check.

@@ -6,7 +6,7 @@ use crate::cut::{
     BackupRecord, CutAction, CutCursor, CutId, CutOutcome, CutView, MAX_CUTS, MissingView, RestorePointRecord,
 };
 use crate::entry::Entry;
-use crate::group::{GroupState, StateMachine};
+use crate::group::{GroupState, StateMachine, TabletMap};
 use crate::planted::{self, Bug, OrBug};
 use crate::store::Store;
 use crate::time::{Instant, LogTime};
@@ -148,9 +148,18 @@ impl<S: Store> Applier<S> {
         let state = self.state(cursor.group);
         let view = self.cuts.open.get(&cursor.id).and_then(|cut| cut.views.get(&cursor.group));
         let view = view.or_bug(Bug::ViewGoesWithReplica, || view.filter(|_| state.is_some()));
-        let view = view.filter(|view| !self.checks.quarantine.overlaps(&view.tablets));
+        let view = view.filter(|view| {
+            let is_diverged = self.checks.quarantine.overlaps(&view.tablets);
+            !is_diverged.or_bug(Bug::CheckWithdrawsAllViews, || !self.diverged_pieces().is_empty())
+        });
         let lags = state.is_some_and(|state| state.applied < cursor.slot) && !self.cuts.is_over(cursor.id);
         view.cloned().ok_or(if lags { MissingView::Pending } else { MissingView::Gone })
+    }
+
+    /// Returns the data of a view that this node keeps, even if a failed check has withdrawn the view.
+    #[must_use]
+    pub fn pinned_tablets(&self, id: CutId, group: GroupId) -> Option<&TabletMap> {
+        Some(&self.cuts.open.get(&id)?.views.get(&group)?.tablets)
     }
 
     /// Drops the cuts that have expired, and returns the next deadline. The I/O layer calls this after it has applied

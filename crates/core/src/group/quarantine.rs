@@ -45,6 +45,10 @@ impl Quarantine {
         std::mem::take(&mut self.has_changed)
     }
 
+    pub(crate) fn pieces(&self) -> &[Piece] {
+        &self.pieces
+    }
+
     pub(crate) fn overlaps(&self, tablets: &TabletMap) -> bool {
         self.pieces
             .iter()

@@ -4,7 +4,7 @@
 //! by their cost instead: each delays the next one of its kind. A long copy therefore delays no repair, split or
 //! leadership transfer.
 
-use super::{Action, POLL_INTERVAL, Proposal, Reason, Settings, Situation};
+use super::{Action, POLL_INTERVAL, Proposal, Reason, Settings, Situation, learners};
 use crate::time::Instant;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const LOAD_PER_OPERATION: f64 = 100.0;
 /// The charge of a proposal against its node's [`Budget`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cost {
-    /// No charge. A demotion cannot wait, and the promotion that undoes it is charged.
+    /// No charge. Neither a demotion nor the promotion that undoes it can wait, and they copy nothing.
     Free,
     /// One of [`Settings::operations_per_node`].
     Operation,
@@ -51,6 +51,7 @@ impl Cost {
             matches!(proposal.reason, Reason::Fuller { .. } | Reason::Heavier { .. } | Reason::JoiningNode { .. });
         match &proposal.action {
             Action::Demote { .. } => Self::Free,
+            Action::ChangeMembers { .. } if learners::restores_vote(situation, proposal) => Self::Free,
             Action::TransferLeader { .. } => Self::Transfer(pause(1.0 / TRANSFERS_PER_OPERATION)),
             Action::ChangeMembers { add, .. } if evens_out && !settings.one_group_per_node() => {
                 let each = (group.load.bytes as f64 / BYTES_PER_OPERATION as f64).max(1.0 / REPLICAS_PER_OPERATION);

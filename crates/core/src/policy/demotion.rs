@@ -59,7 +59,10 @@ pub(super) fn propose(situation: &Situation<'_>, roster: &Roster<'_>, memory: &D
         return None;
     }
     let staying = || roster.voters.iter().filter(|voter| voter.is_alive());
-    let departs = |voter: &&Voter<'_>| matches!(voter.state, VoterState::Lost { .. } | VoterState::Stopping);
+    let departs = |voter: &&Voter<'_>| {
+        matches!(voter.state, VoterState::Lost { .. } | VoterState::Stopping)
+            .or_bug(Bug::SuspectDemoted, || !voter.is_alive())
+    };
     let mut departing = Vec::from_iter(roster.voters.iter().filter(departs).filter(|voter| voter.node() != own.node));
     // If one of them must keep its vote, it should respond, and be in a failure domain of its own.
     let place = Placement::beside(staying().filter_map(|voter| voter.hint).collect());

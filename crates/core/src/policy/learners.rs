@@ -60,6 +60,22 @@ pub(super) fn with_data<'a>(situation: &Situation<'_>, picked: &[&'a NodeHint]) 
     picked.iter().copied().filter(|hint| situation.group.replication.with_data.contains(&hint.node)).collect()
 }
 
+/// Returns true if `action` adds only learners that need no copy.
+pub(super) fn only_promotes(situation: &Situation<'_>, action: &Action) -> bool {
+    let Action::ChangeMembers { add, .. } = action else { return false };
+    !add.is_empty() && add.iter().all(|(node, _)| situation.group.replication.with_data.contains(node))
+}
+
+/// Returns true if a group with demotions regains a missing voter without a copy.
+pub(super) fn restores_vote(situation: &Situation<'_>, proposal: &Proposal) -> bool {
+    let is_missing = matches!(
+        proposal.reason,
+        Reason::BelowTarget { .. } | Reason::MemberLost { .. } | Reason::MemberSuperseded { .. }
+    );
+    let demotes = situation.settings.demotes && situation.group.replication.may_demote;
+    (demotes && is_missing && only_promotes(situation, &proposal.action)).or_bug(Bug::VoteAwaitsBudget, || false)
+}
+
 /// Returns those of the `picked` nodes that the next change adds. No learner with data waits for another's copy.
 pub(super) fn next_batch<'a>(situation: &Situation<'_>, mut picked: Vec<&'a NodeHint>) -> Vec<&'a NodeHint> {
     let ready = with_data(situation, &picked);
@@ -117,8 +133,10 @@ pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>, memory: 
             false => !newer.is_empty() && has_room,
         };
         let mut options = may_grow.then(Vec::new).into_iter().chain(newer.iter().map(|voter| vec![voter.node()]));
-        let remove = options
-            .find(|remove| !weakens(settings, &roster.staying(&[]), &[roster.staying(remove), vec![hint]].concat()))?;
+        let remove = options.find(|remove| {
+            let after = [roster.staying(remove), vec![hint]].concat();
+            (!weakens(settings, &roster.staying(&[]), &after)).or_bug(Bug::ReturnIgnoresZones, || true)
+        })?;
         let action = roster.change(situation, &[hint], remove).ok()?;
         Some(Proposal { action, reason: Reason::MemberReturned { node } })
     })

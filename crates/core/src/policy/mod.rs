@@ -121,15 +121,16 @@ fn should_interrupt(situation: &Situation<'_>, purpose: Purpose, memory: &mut Da
         return roster.lacks_voter.or_bug(Bug::RepairAwaitsReturn, || false);
     }
     let ready = &group.replication.with_data;
-    let only_promotes = |proposal: Proposal| match proposal.action {
-        Action::ChangeMembers { add, .. } => !add.is_empty() && add.iter().all(|(node, _)| ready.contains(node)),
-        _ => false,
+    let has_budget = budget.allows(settings, now, true);
+    let promotes_now = |proposal: Proposal| {
+        learners::only_promotes(situation, &proposal.action)
+            && (has_budget || learners::restores_vote(situation, &proposal))
     };
     purpose == Purpose::Repair
         && !ready.is_empty()
         && awaited.iter().any(|node| !ready.contains(node))
-        && budget.allows(settings, now, true)
-        && resilience::repair(situation, &roster, rng).is_some_and(only_promotes)
+        && (has_budget || roster.demotes)
+        && resilience::repair(situation, &roster, rng).is_some_and(promotes_now)
 }
 
 fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Vec<Proposal> {
@@ -144,8 +145,14 @@ fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Ve
     if let Some(demotion) = demotion::propose(situation, &roster, memory) {
         return vec![demotion];
     }
-    if !memory.may_repair(now) || !budget.allows(settings, now, true) || !roster.has_majority() {
+    if !memory.may_repair(now) || !roster.has_majority() {
         return Vec::new();
+    }
+    if !budget.allows(settings, now, true) {
+        let may_promote = settings.switches.resilience && roster.demotes && !group.replication.with_data.is_empty();
+        let repair = if group.busy.is_some() { resilience::replace_lost } else { resilience::repair };
+        let repair = may_promote.then(|| repair(situation, &roster, rng)).flatten();
+        return Vec::from_iter(repair.filter(|proposal| learners::restores_vote(situation, proposal)));
     }
     if group.busy.is_some() {
         let lost = settings.switches.resilience.then(|| resilience::replace_lost(situation, &roster, rng));

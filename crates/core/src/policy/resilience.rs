@@ -27,7 +27,7 @@ use super::placement::{
 };
 use super::roster::{Roster, Voter, VoterState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation, demotion_floor, leader_zone, learners};
-use crate::planted::{Bug, OrBug};
+use crate::planted::{self, Bug, OrBug};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::cmp::Reverse;
@@ -141,6 +141,9 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
         // learner stays, because a pending range transfer can forbid its removal, which would block the repair.
         removed.extend(learners::dead(situation, roster));
     }
+    if planted::on(Bug::RepairDropsDraining) {
+        removed.extend(roster.voters.iter().filter(|voter| voter.is_draining()).map(Voter::node));
+    }
     Some(proposal(roster.change(situation, &added, removed), loss_reason(situation, roster, first.node(), silent_for)))
 }
 
@@ -188,6 +191,10 @@ fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option
         (added, obstacle) = pick_many(situation, roster, place(Need::Drain), wanted, rng);
         added.retain(|_| obstacle == Obstacle::NoNode && roster.is_managed);
     }
+    if planted::on(Bug::GrowthPrefersOwnZone) {
+        let is_near = |to: &&NodeHint| to.zone == situation.own.zone && may_host(situation, roster, to);
+        added = situation.nodes.hints().iter().find(is_near).map_or(added, |to| vec![to]);
+    }
     if added.is_empty() {
         return Some(blocked(Reason::NoCandidate { wanted, obstacle }));
     }
@@ -229,6 +236,7 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
     let (mut added, mut obstacle) = (Vec::<&NodeHint>::new(), Obstacle::NoNode);
     for voter in replaced {
         let mut others = roster.staying(&[&removed[..], &[voter.node()]].concat());
+        others = others.or_bug(Bug::DrainIgnoresZones, Vec::new);
         others.extend(&added);
         let need = if voter.is_failing() { roster.repair_need } else { Need::Drain };
         match pick_needed(situation, roster, &Placement { others, replaces: voter.hint, need }, rng) {

@@ -3,6 +3,7 @@
 //! majority.
 
 use super::Membership;
+use super::votes::VoteWait;
 use crate::message::{Message, PeerMessage};
 use crate::node::{RebuildStatus, ReplicaStatus};
 use crate::time::Instant;
@@ -32,12 +33,15 @@ pub struct CatchUpTracker {
     first_leader_at: Option<Instant>,
     /// The time of the first check.
     started_at: Option<Instant>,
+    /// The step that follows the catch-up.
+    pub(super) votes: VoteWait,
 }
 
 impl CatchUpTracker {
     /// Starts tracking `groups`.
     pub fn new(groups: impl Iterator<Item = GroupId>) -> Self {
-        Self { pending: groups.map(|group| (group, None)).collect(), first_leader_at: None, started_at: None }
+        let pending = groups.map(|group| (group, None)).collect();
+        Self { pending, first_leader_at: None, started_at: None, votes: VoteWait::default() }
     }
 
     /// Returns the group and decided slot of an `Accept`, if that group is still catching up.

@@ -1,7 +1,8 @@
 //! Readiness tests with hand-built replica statuses.
 
 use super::*;
-use crate::types::{Ballot, GroupId, NodeId, ReplicaName, Slot};
+use crate::group::{Configuration, Member, Role as MemberRole};
+use crate::types::{Ballot, ConfigurationVersion, GroupId, NodeId, ReplicaName, Slot};
 use std::time::Duration;
 
 fn status(group: u64, role: &'static str, applied: u64, decided: u64) -> ReplicaStatus {
@@ -60,7 +61,7 @@ fn only_groups_of_which_the_node_is_a_member_count() {
         // The replica of group 2 has been removed since the node started.
         let mut node = CatchUpTracker::new((1..=2).map(GroupId));
         let replicas = [ReplicaStatus { membership, ..status(1, "follower", 1, 9) }];
-        let ready = [100, 105].map(|second| unready(&mut node, &replicas, at(second)).is_none());
+        let ready = [100, 105].map(|second| unready(&mut node, &replicas, &Settings::default(), at(second)).is_none());
         assert_eq!(ready, expected, "{membership:?}");
     }
 }
@@ -71,8 +72,11 @@ fn only_a_running_rebuild_makes_the_node_unready() {
     for impossible in [RebuildStatus::NoSpace, RebuildStatus::Blocked] {
         let mut node = CatchUpTracker::new([GroupId(1)].into_iter());
         node.record_decided(GroupId(1), Slot(9), at(1));
-        assert_eq!(unready(&mut node, &halted(impossible), at(2)), None);
-        assert!(unready(&mut node, &halted(RebuildStatus::Running), at(3)).is_some_and(|it| it.contains("rebuilding")));
+        assert_eq!(unready(&mut node, &halted(impossible), &Settings::default(), at(2)), None);
+        assert!(
+            unready(&mut node, &halted(RebuildStatus::Running), &Settings::default(), at(3))
+                .is_some_and(|it| it.contains("rebuilding"))
+        );
     }
 }
 
@@ -80,8 +84,74 @@ fn only_a_running_rebuild_makes_the_node_unready() {
 fn one_leader_suffices_and_leaderless_list_is_bounded() {
     let mut node = CatchUpTracker::new(std::iter::empty());
     let mut replicas: Vec<_> = (1..=7).map(|group| status(group, "follower", 1, 1)).collect();
-    assert!(unready(&mut node, &replicas, at(1)).is_some_and(|text| text.ends_with("5 and 2 more")));
+    assert!(
+        unready(&mut node, &replicas, &Settings::default(), at(1)).is_some_and(|text| text.ends_with("5 and 2 more"))
+    );
     replicas[0].leader = Some(NodeId(2));
-    assert_eq!(unready(&mut node, &replicas, at(1)), None);
+    assert_eq!(unready(&mut node, &replicas, &Settings::default(), at(1)), None);
     assert!(leaderless(&replicas[..6]).is_some_and(|text| text.ends_with('6')));
+}
+
+fn short_lived() -> Settings {
+    Settings { demotes: true, target_size: 5, ..Settings::default() }
+}
+
+/// Returns the status of node 1 in a group with a leader and this many voters.
+fn member_of(group: u64, role: &'static str, voters: u64, applied: u64) -> ReplicaStatus {
+    let member = |node, role| Member { node: NodeId(node), incarnation: Incarnation(1), role, address: String::new() };
+    let is_learner = role == "learner";
+    let learner = is_learner.then(|| member(1, MemberRole::Learner));
+    let voters = (1..=voters).map(|node| member(node + u64::from(is_learner), MemberRole::Voter));
+    let members = learner.into_iter().chain(voters).collect();
+    let configuration = Some(Configuration { version: ConfigurationVersion(2), members });
+    ReplicaStatus { leader: Some(NodeId(2)), configuration, ..status(group, role, applied, applied) }
+}
+
+/// Returns a node that has restarted with group 1, whose leader has decided slot 9.
+fn restarted() -> CatchUpTracker {
+    let mut node = CatchUpTracker::new([GroupId(1)].into_iter());
+    node.record_decided(GroupId(1), Slot(9), at(0));
+    node
+}
+
+#[test]
+fn a_node_that_missed_its_demotion_and_a_split_waits_for_both_votes() {
+    let mut node = restarted();
+    let mut check = |replicas: &[ReplicaStatus]| unready(&mut node, replicas, &short_lived(), at(1));
+    assert!(check(&[member_of(1, "follower", 5, 3)]).is_some_and(|text| text.contains("catching up")));
+    let demoted = [1, 2].map(|group| member_of(group, "learner", 3, 9));
+    assert!(check(&demoted).is_some_and(|text| text.contains("vote again in 2 of its groups")));
+    let half = [member_of(1, "follower", 4, 10), member_of(2, "learner", 4, 10)];
+    assert!(check(&half).is_some_and(|text| text.contains("vote again in 1 of its groups")));
+    // The other demoted member is still down.
+    assert_eq!(check(&[1, 2].map(|group| member_of(group, "follower", 4, 11))), None);
+    assert_eq!(check(&demoted), None, "only a restart waits");
+}
+
+#[test]
+fn the_wait_for_votes_lasts_only_while_votes_return() {
+    let mut node = restarted();
+    let mut is_ready = |missing: u64, second| {
+        let replicas =
+            (1..=3).map(|group| member_of(group, if group <= missing { "learner" } else { "follower" }, 4, 9));
+        unready(&mut node, &Vec::from_iter(replicas), &short_lived(), at(second)).is_none()
+    };
+    // A vote that is lost and regained is no progress.
+    for (missing, second) in [(3, 100), (3, 129), (2, 129), (3, 140), (2, 150), (2, 158)] {
+        assert!(!is_ready(missing, second), "{missing} at {second}");
+    }
+    assert!(is_ready(2, 159));
+    assert!(is_ready(1, 160));
+}
+
+#[test]
+fn a_learner_that_no_group_awaits_is_ready() {
+    let mut unmanaged = short_lived();
+    unmanaged.switches.resilience = false;
+    let long_lived = Settings { demotes: false, ..short_lived() };
+    for (voters, settings) in [(5, short_lived()), (3, unmanaged), (3, long_lived)] {
+        assert_eq!(unready(&mut restarted(), &[member_of(1, "learner", voters, 9)], &settings, at(1)), None);
+    }
+    let removed = ReplicaStatus { membership: Membership::Former, ..member_of(1, "learner", 3, 9) };
+    assert_eq!(unready(&mut restarted(), &[removed], &short_lived(), at(1)), None);
 }

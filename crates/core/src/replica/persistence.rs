@@ -106,7 +106,7 @@ impl ReplicaState {
         // A quarantined replica sends no snapshot, so a lagging member with the only good copy needs the log.
         // A shortage shows that a current member has offered a snapshot, whose space the log must not take.
         let lacks_space = cx.copy_space.shortage(self.name.group, cx.now.instant, cx.config).is_some();
-        if self.rebuild.is_some() && !cx.low_disk_space && !lacks_space {
+        if self.rebuild.is_some().or_bug(Bug::QuarantinedTruncates, || false) && !cx.low_disk_space && !lacks_space {
             return;
         }
         let few = Slot(self.decided.0.saturating_sub(cx.config.log_retain_slots));

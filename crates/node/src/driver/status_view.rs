@@ -82,7 +82,8 @@ impl Driver {
         let nodes = self.gossip.as_ref().map(GossipState::nodes).unwrap_or_default();
         let round_trips = self.round_trips(|time| time.smoothed);
         self.record_elections(&replicas);
-        let unready = readiness::unready(&mut self.catching_up, &replicas, crate::clock::instant());
+        let settings = self.policy_runner.runner.agreed();
+        let unready = readiness::unready(&mut self.catching_up, &replicas, settings, crate::clock::instant());
         let unready = unready.map(|why| match self.shortage_finding() {
             Some(finding) => format!("{why}; {}", finding.text),
             None => why,

@@ -45,8 +45,8 @@ impl Observer {
 impl World {
     /// Checks a policy's proposal against what its leader knows from gossip.
     ///
-    /// I141: the voters that stay are a majority after a demotion. I142: a group below its target size removes no
-    /// demoted member that has its disk, unless that member is being drained.
+    /// I141: only dead and stopping voters are demoted, and the voters that stay are then a majority. I142: a group
+    /// below its target size removes no demoted member that has its disk, unless that member is being drained.
     pub(crate) fn check_demotion_policy(&self, host: usize, group: GroupId, proposal: &Proposal) -> CheckResult {
         let state = self.hosts[host].process.as_ref().and_then(|process| process.applier.state(group));
         let (Some(rules), Some(state)) = (&self.plan.policies, state) else { return Ok(()) };
@@ -57,6 +57,8 @@ impl World {
         let text = || format!("host {host} proposes {proposal:?} for {group} with {:?}", state.configuration);
         match &proposal.action {
             Action::Demote { nodes } => {
+                let healthy = nodes.iter().find(|node| staying(**node).is_some());
+                require(141, healthy.is_none(), || format!("{healthy:?} is neither dead nor stopping: {}", text()))?;
                 voters.retain(|node| !nodes.contains(node));
                 let has_majority = voters.iter().filter_map(|node| staying(*node)).count() > voters.len() / 2;
                 require(141, rules.settings.demotes && has_majority && voters.len() >= rules.settings.min_size, text)

@@ -6,6 +6,7 @@ use crate::invariants::{CheckResult, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
+use scatter_core::policy::Settings;
 use scatter_core::time::Now;
 use scatter_core::{Effects, Input, readiness};
 
@@ -42,6 +43,7 @@ impl World {
     fn unready(&mut self, host: usize) -> Option<String> {
         let now = self.hosts[host].clock.now(self.now);
         let process = self.hosts[host].process.as_mut()?;
-        readiness::unready(&mut process.catching_up, &process.node.status(now), now.instant)
+        // The policies have stopped, so the node must not wait for a promotion.
+        readiness::unready(&mut process.catching_up, &process.node.status(now), &Settings::default(), now.instant)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Fault, Plan, Profile};
 use crate::random::Random;
+use crate::scenarios::Scenario;
 
 /// The salt of this module's random stream.
 const SALT: u64 = 0xda3a_6ed0;
@@ -20,8 +21,10 @@ pub(super) const REMOVALS: [Fault; 7] = [
 /// Draws a plan with damage and the faults of another profile.
 pub(super) fn draw(seed: u64) -> Plan {
     let bases = [Profile::Crashes, Profile::Partitions, Profile::HandOver, Profile::Snapshots, Profile::Ring];
-    let mut plan = Plan::basic(seed, *Random::new(seed ^ SALT).pick(&bases));
+    let mut random = Random::new(seed ^ SALT);
+    let mut plan = Plan::basic(seed, *random.pick(&bases));
     plan.faults.retain(|fault| !REMOVALS.contains(fault));
     plan.has_damage = true;
-    Plan { extra: Vec::new(), policies: None, scenario: None, keeps_one_down: false, keys: plan.keys + 6, ..plan }
+    let scenario = random.permille(200).then_some(Scenario::FlushAfterQuarantine);
+    Plan { extra: Vec::new(), policies: None, scenario, keeps_one_down: false, keys: plan.keys + 6, ..plan }
 }

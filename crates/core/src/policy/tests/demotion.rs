@@ -87,6 +87,26 @@ fn a_demotion_ignores_the_budget_and_the_backoff() {
     assert_eq!(fixture.at_once(1), "demote 4 5");
 }
 
+#[test]
+fn only_a_missing_voter_with_data_is_promoted_without_a_budget() {
+    for (nodes, demotes, expected) in [
+        ("VVVrr.", true, "+4 +5"),
+        ("VVVrx.", true, "+4"),
+        ("VVSrc.", true, "+4"),
+        ("VVVVXr", true, "+6 -5"),
+        ("VVVcx.", true, ""),
+        ("VVVVrV", true, ""),
+        ("VVVrr.", false, ""),
+    ] {
+        let mut fixture = with_replacements(nodes);
+        fixture.settings.demotes = demotes;
+        for _ in 0..fixture.settings.operations_per_node {
+            fixture.budget.take(&fixture.settings, LATER, Cost::Operation);
+        }
+        assert_eq!(fixture.at_once(1), expected, "{nodes}");
+    }
+}
+
 impl Host for Fixture {
     fn id(&self) -> NodeId {
         NodeId(1)
@@ -174,6 +194,28 @@ fn demotions_and_promotions_interrupt_a_copy_and_no_poll_is_idle() {
     assert_eq!(leader.poll("VVVrxr..", Some(4)), "");
     leader.end(Outcome::Done);
     assert_eq!(leader.poll("VVVVxr..", None), "+6");
+}
+
+#[test]
+fn promotions_neither_use_the_budget_nor_wait_for_it() {
+    let mut leader = Leader::new();
+    let budget = leader.0.settings.operations_per_node;
+    assert_eq!(leader.poll("VVVXX.", None), "demote");
+    leader.end(Outcome::Done);
+    for _ in 0..budget {
+        assert_eq!(leader.poll("VVVrx.", None), "+4");
+        leader.end(Outcome::Done);
+    }
+    for _ in 1..budget {
+        assert_eq!(leader.poll("VVVxx.", None), "+6");
+        leader.end(Outcome::Done);
+    }
+    assert_eq!(leader.poll("VVVxx.", None), "+6");
+    assert_eq!(leader.poll("VVVrxc", Some(6)), "interrupt");
+    leader.end(Outcome::Rejected);
+    assert_eq!(leader.poll("VVVrxc", None), "+4");
+    leader.end(Outcome::Done);
+    assert_eq!(leader.poll("VVVVxc", None), "", "the copies have used up the budget");
 }
 
 #[test]

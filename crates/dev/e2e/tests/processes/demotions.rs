@@ -141,6 +141,23 @@ fn paused_voters_get_their_votes_back() {
 }
 
 #[test]
+fn a_restarted_zone_votes_once_it_is_ready() {
+    // A charged promotion would wait for longer than the test does.
+    let mut cluster = start(&[("policy.operations_per_node", "1"), ("policy.budget_window_ms", "3600000")]);
+    for _ in 0..2 {
+        stop_together(&mut cluster.nodes[3..]);
+        wait_until_all_vote(&cluster);
+        cluster.nodes[3..].iter_mut().for_each(Member::start);
+        for node in &cluster.nodes[3..] {
+            wait::until_true("the node is ready", || http::get(node.http, "/readyz").is_ok_and(|it| it.status == 200));
+            assert!(members(node, "voter").contains(&Value::from(node.id())));
+        }
+    }
+    cluster.nodes[1..3].iter_mut().for_each(Member::kill);
+    expect_service(&cluster.nodes[3]);
+}
+
+#[test]
 fn a_rolling_restart_discards_nothing() {
     let mut cluster = start(&[]);
     let before = incarnations(&cluster);

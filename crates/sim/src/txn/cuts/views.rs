@@ -9,23 +9,30 @@ use crate::world::World;
 use scatter_core::applier::{AppliedEntry, ApplyOutput};
 use scatter_core::command::CommandOutcome;
 use scatter_core::cut::{CutAction, CutCursor, CutId, CutOutcome, MAX_CUTS};
-use scatter_core::ring::Position;
+use scatter_core::group::{Piece, TabletMap};
 use scatter_core::scan::PageLimits;
 use scatter_core::store::StoreError;
-use scatter_core::types::{FeatureLevel, GroupId, NodeId, Slot};
+use scatter_core::types::{FeatureLevel, GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The share of a TTL that must pass in true time, in percent. Boot clocks and log time can run fast.
 const MIN_TTL_PERCENT: Time = 85;
 
-/// The views that a process has pinned, each with the period for which a reader can rely on it.
+#[derive(Debug)]
+struct PinnedView {
+    /// The period for which a reader can rely on the view.
+    period: Range<Time>,
+    tablets: TabletMap,
+}
+
+/// The views that a process has pinned.
 #[derive(Default, Debug)]
-pub(in crate::txn) struct PinnedViews(BTreeMap<(CutId, GroupId), Range<Time>>);
+pub(in crate::txn) struct PinnedViews(BTreeMap<(CutId, GroupId), PinnedView>);
 
 impl PinnedViews {
     pub(super) fn must_keep(&self, cursor: &CutCursor, from: Time, to: Time) -> bool {
-        self.0.get(&(cursor.id, cursor.group)).is_some_and(|period| period.start <= from && to < period.end)
+        self.0.get(&(cursor.id, cursor.group)).is_some_and(|view| view.period.start <= from && to < view.period.end)
     }
 }
 
@@ -48,12 +55,12 @@ impl Process {
         }
     }
 
-    /// Exempts the views that a quarantine has just withdrawn from I88. They stay withdrawn after the rebuild.
-    pub(crate) fn forget_withdrawn_views(&mut self) {
-        self.txn.pinned.0.retain(|&(id, group), _| {
-            let cursor = CutCursor { id, group, slot: Slot(1), nodes: Vec::new(), from: Position::first(), to: None };
-            self.applier.cut_view(&cursor).is_ok()
-        });
+    /// Exempts the views of data that has failed a check from I88. They stay withdrawn after the rebuild.
+    pub(crate) fn forget_diverged_views(&mut self) {
+        let diverged = self.applier.diverged_pieces();
+        let is_diverged =
+            |piece: &Piece| diverged.iter().any(|bad| bad.tablet == piece.tablet && bad.range.overlaps(&piece.range));
+        self.txn.pinned.0.retain(|_, view| !view.tablets.0.iter().any(is_diverged));
     }
 
     /// I89: a node drops its views when its disk's space level falls.
@@ -71,23 +78,23 @@ impl World {
         let end_of = |id, ttl_ms| {
             self.txn.cuts.ttl_starts[&(id, ttl_ms)] + Time::from(ttl_ms) * MILLISECOND * MIN_TTL_PERCENT / 100
         };
-        for &AppliedEntry { group, slot, ref entry, ref outcomes } in &output.entries {
+        for &AppliedEntry { group, ref entry, ref outcomes, .. } in &output.entries {
             let (Some(command), [CommandOutcome::Cut(outcome)]) = (entry.cut_command(), &outcomes[..]) else {
                 continue;
             };
             let is_enabled = applier.state(group).is_none_or(|state| state.feature_level >= FeatureLevel::CUTS);
             require(91, is_enabled, || format!("group {group} applies {command:?} below the feature level"))?;
-            txn.pinned.0.retain(|_, period| self.now < period.end);
+            txn.pinned.0.retain(|_, view| self.now < view.period.end);
             match (command.action, &**outcome) {
                 (CutAction::Pin { id, ttl_ms, .. } | CutAction::Mark { id, ttl_ms, .. }, CutOutcome::Done { .. }) => {
-                    let cursor = CutCursor { id, group, slot, nodes: Vec::new(), from: command.at, to: None };
-                    if applier.cut_view(&cursor).is_ok() {
-                        txn.pinned.0.entry((id, group)).or_insert(self.now..end_of(id, ttl_ms));
+                    if let Some(tablets) = applier.pinned_tablets(id, group).cloned() {
+                        let period = self.now..end_of(id, ttl_ms);
+                        txn.pinned.0.entry((id, group)).or_insert(PinnedView { period, tablets });
                     }
                 }
                 (CutAction::Renew { id, ttl_ms }, _) => {
-                    let periods = txn.pinned.0.iter_mut().filter(|((cut, _), _)| *cut == id);
-                    periods.for_each(|(_, period)| period.end = period.end.max(end_of(id, ttl_ms)));
+                    let views = txn.pinned.0.iter_mut().filter(|((cut, _), _)| *cut == id);
+                    views.for_each(|(_, view)| view.period.end = view.period.end.max(end_of(id, ttl_ms)));
                 }
                 _ => {}
             }
