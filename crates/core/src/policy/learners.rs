@@ -66,11 +66,14 @@ pub(super) fn only_promotes(situation: &Situation<'_>, action: &Action) -> bool 
     !add.is_empty() && add.iter().all(|(node, _)| situation.group.replication.with_data.contains(node))
 }
 
-/// Returns true if a group with demotions regains a missing voter without a copy.
+/// Returns true if a group with demotions regains a missing or replaced voter without a copy.
 pub(super) fn restores_vote(situation: &Situation<'_>, proposal: &Proposal) -> bool {
     let is_missing = matches!(
         proposal.reason,
-        Reason::BelowTarget { .. } | Reason::MemberLost { .. } | Reason::MemberSuperseded { .. }
+        Reason::BelowTarget { .. }
+            | Reason::MemberLost { .. }
+            | Reason::MemberSuperseded { .. }
+            | Reason::MemberReturned { .. }
     );
     let demotes = situation.settings.demotes && situation.group.replication.may_demote;
     (demotes && is_missing && only_promotes(situation, &proposal.action)).or_bug(Bug::VoteAwaitsBudget, || false)
@@ -115,9 +118,8 @@ pub(super) fn may_return(situation: &Situation<'_>, node: NodeId) -> bool {
 /// Proposes to promote a learner that has returned after a newer member took its place. That member stays for now,
 /// unless the group would become too large, or would depend more on one zone or host.
 pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>, memory: &Damping) -> Option<Proposal> {
-    let Situation { settings, budget, now, .. } = *situation;
-    let may_try = (memory.failed_attempts() < MAX_REINSTATEMENT_ATTEMPTS).or_bug(Bug::ReturnRetriedForever, || true)
-        && budget.allows(settings, now, false);
+    let settings = situation.settings;
+    let may_try = (memory.failed_attempts() < MAX_REINSTATEMENT_ATTEMPTS).or_bug(Bug::ReturnRetriedForever, || true);
     let is_healthy = roster.is_complete() && !roster.lacks_voter;
     if !(roster.demotes && roster.is_managed && is_healthy && may_try).or_bug(Bug::ReturnedStaysLearner, || false) {
         return None;

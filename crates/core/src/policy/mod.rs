@@ -151,7 +151,8 @@ fn propose(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Ve
     if !budget.allows(settings, now, true) {
         let may_promote = settings.switches.resilience && roster.demotes && !group.replication.with_data.is_empty();
         let repair = if group.busy.is_some() { resilience::replace_lost } else { resilience::repair };
-        let repair = may_promote.then(|| repair(situation, &roster, rng)).flatten();
+        let reinstate = || group.busy.is_none().then(|| learners::reinstate(situation, &roster, memory)).flatten();
+        let repair = may_promote.then(|| repair(situation, &roster, rng).or_else(reinstate)).flatten();
         return Vec::from_iter(repair.filter(|proposal| learners::restores_vote(situation, proposal)));
     }
     if group.busy.is_some() {

@@ -145,6 +145,13 @@ fn the_wait_for_votes_lasts_only_while_votes_return() {
 }
 
 #[test]
+fn a_replaced_learner_waits_for_its_vote() {
+    let mut replaced = member_of(1, "learner", 5, 9);
+    replaced.configuration.as_mut().unwrap().members[5].incarnation = Incarnation(2);
+    assert!(unready(&mut restarted(), &[replaced], &short_lived(), at(1)).is_some_and(|it| it.contains("vote again")));
+}
+
+#[test]
 fn a_learner_that_no_group_awaits_is_ready() {
     let mut unmanaged = short_lived();
     unmanaged.switches.resilience = false;

@@ -1,4 +1,4 @@
-//! Delays the readiness of a restarted node until its shrunken groups have promoted it. A demoted member does not count
+//! Delays the readiness of a restarted node until its groups have promoted it. A demoted member does not count
 //! towards a majority, so a rolling restart must not stop the next nodes yet.
 
 use super::members;
@@ -43,9 +43,13 @@ impl VoteWait {
     }
 }
 
-/// Returns true if the replica is a learner of a shrunken group. A complete group does not depend on its learners.
+/// Returns true if the replica is a learner that its group will promote, because the group is shrunken or has replaced
+/// it. The replacements of a stopped zone are in the other zones, so the group depends on one of those until then.
 fn awaits_vote(status: &ReplicaStatus, settings: &Settings) -> bool {
-    let is_shrunken = status.configuration.as_ref().is_some_and(|it| it.voters().count() < settings.target_size);
-    (settings.demotes && settings.switches.resilience && status.role == "learner" && is_shrunken)
+    let is_wanted = status.configuration.as_ref().is_some_and(|it| {
+        it.voters().count() < settings.target_size
+            || it.voters().any(|voter| voter.incarnation > status.replica.incarnation)
+    });
+    (settings.demotes && settings.switches.resilience && status.role == "learner" && is_wanted)
         .or_bug(Bug::ReadyWithoutVote, || false)
 }

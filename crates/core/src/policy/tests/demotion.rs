@@ -95,7 +95,7 @@ fn only_a_missing_voter_with_data_is_promoted_without_a_budget() {
         ("VVSrc.", true, "+4"),
         ("VVVVXr", true, "+6 -5"),
         ("VVVcx.", true, ""),
-        ("VVVVrV", true, ""),
+        ("VVVVrV", true, "+5"),
         ("VVVrr.", false, ""),
     ] {
         let mut fixture = with_replacements(nodes);

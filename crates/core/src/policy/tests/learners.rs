@@ -147,10 +147,10 @@ fn a_leader_with_a_low_target_keeps_learners_until_it_knows_the_settings() {
 }
 
 #[test]
-fn a_returned_member_spares_the_repair_budget_and_is_not_retried_forever() {
+fn a_returned_member_needs_no_budget_and_is_not_retried_forever() {
     let (mut busy, mut failing) = (with_replacements("VVVVrV"), with_replacements("VVVVrV"));
     (0..4).for_each(|_| busy.budget.take(&busy.settings, LATER, Cost::Operation));
-    assert_eq!(busy.at_once(1), "");
+    assert_eq!(busy.at_once(1), "+5");
     for expected in ["+5", "+5", ""] {
         failing.memory.ended(Outcome::Failed, &failing.settings, Instant(0), &mut Rng::new(1));
         assert_eq!(failing.at_once(1), expected);
