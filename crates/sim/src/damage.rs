@@ -9,6 +9,7 @@ mod last_copy;
 pub use last_copy::Detections;
 
 use crate::history::Time;
+use crate::host::Work;
 use crate::invariants::{CheckResult, require, voters};
 use crate::plan::{MILLISECOND, Profile, SECOND};
 use crate::random::Random;
@@ -23,12 +24,16 @@ use std::collections::BTreeMap;
 const SALT: u64 = 0xbadb_10c5;
 /// The time after the last fault within which all replicas must be rebuilt.
 const REPAIR_BOUND: Time = 90 * SECOND;
+/// An applier that stays busy for this long after damage hears of it through its queue, as in a node.
+const MAX_REPORT_DELAY: Time = 2 * SECOND;
 
 /// The state of the fault and of its invariants.
 pub struct Damage {
     random: Random,
     /// The quarantined replicas at the last tick, each with its host's epoch and its applied slot.
     quarantined: BTreeMap<(usize, ReplicaName), (u64, Slot)>,
+    /// The time of each host's oldest damage of which its applier has not heard.
+    unreported: BTreeMap<usize, Time>,
     /// The number of quarantines that a snapshot has ended.
     pub rebuilds: usize,
     /// True from the first damaged block until all replicas are rebuilt after the faults.
@@ -47,6 +52,7 @@ impl Damage {
         Self {
             random: Random::new(seed ^ SALT),
             quarantined: BTreeMap::new(),
+            unreported: BTreeMap::new(),
             rebuilds: 0,
             is_active: false,
             shapes: BTreeMap::new(),
@@ -73,6 +79,9 @@ impl World {
             let is_between_tasks = self.hosts[host].process.as_ref().is_some_and(|process| process.work.is_empty());
             if is_between_tasks && self.damage.random.permille(500) {
                 self.review_quarantines(host)?;
+            } else if self.damage.unreported.get(&host).is_some_and(|since| self.now >= since + MAX_REPORT_DELAY) {
+                self.damage.unreported.remove(&host);
+                self.queue_work(host, Work::Damaged);
             }
         }
         self.check_nothing_is_discarded()?;
@@ -81,6 +90,7 @@ impl World {
 
     /// Tells a host's applier about the lost spans of its store.
     pub(crate) fn review_quarantines(&mut self, host: usize) -> CheckResult {
+        self.damage.unreported.remove(&host);
         let target = &mut self.hosts[host];
         let Some(process) = target.process.as_mut().filter(|_| target.disk.is_damaged()) else { return Ok(()) };
         let inputs = process.applier.review_quarantines().inputs;
@@ -154,6 +164,7 @@ impl World {
         let span: StoreSpan = (keys[first].clone(), [&keys[last][..], &[0]].concat());
         self.note([60, host as u64, first as u64], || format!("host {host} loses the keys {span:?}"));
         store.lose(span);
+        self.damage.unreported.entry(host).or_insert(self.now);
         self.damage.is_active = true;
         self.damage.shapes = self.groups().into_iter().map(|group| (group, self.shape(group))).collect();
     }

@@ -51,6 +51,8 @@ pub enum Work {
     Backfill(usize, Box<BackfillMessage>),
     /// Tell readers which tablets now hold the data of these groups, and then send these inputs to the event loop.
     Publish(Vec<GroupId>, Vec<Input>),
+    /// Tell the applier that the store has lost a span.
+    Damaged,
 }
 
 /// A message between two watch servers. The number is the epoch of the process that asks.

@@ -72,6 +72,7 @@ impl World {
             Work::Wait(work) => self.wait_in_applier(host, work),
             Work::Backfill(from, message) => self.run_backfill(from, host, *message),
             Work::Txn(work) => self.run_txn_work(host, work),
+            Work::Damaged => self.review_quarantines(host),
             Work::Publish(groups, inputs) => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
                 process.publish();
