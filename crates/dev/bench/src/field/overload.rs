@@ -161,7 +161,7 @@ impl Load {
     fn request(self) -> (String, Vec<u8>) {
         let key = || key_text(rand::random_range(0..KEYS));
         let transaction = |steps: Vec<Value>| ("POST /v1/txn".to_owned(), json!({ "then": steps }).to_string().into());
-        let (first, add) = (key(), |_| json!({"op": "add", "key": key() + "/count", "by": 1}));
+        let (first, add) = (key(), |nth| json!({"op": "add", "key": format!("{}/count{nth}", key()), "by": 1}));
         match self {
             Self::Put => (format!("PUT /v1/kv/{first}"), Values::Binary.value(1024).into()),
             Self::Get => (format!("GET /v1/kv/{first}"), Vec::new()),
