@@ -116,7 +116,8 @@ pub(super) fn may_return(situation: &Situation<'_>, node: NodeId) -> bool {
 }
 
 /// Proposes to promote a learner that has returned after a newer member took its place. That member stays for now,
-/// unless the group would become too large, or would depend more on one zone or host.
+/// unless the group would become too large, or would depend more on one zone or host. A learner of any age is promoted
+/// if the group then depends less on one.
 pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>, memory: &Damping) -> Option<Proposal> {
     let settings = situation.settings;
     let may_try = (memory.failed_attempts() < MAX_REINSTATEMENT_ATTEMPTS).or_bug(Bug::ReturnRetriedForever, || true);
@@ -130,9 +131,10 @@ pub(super) fn reinstate(situation: &Situation<'_>, roster: &Roster<'_>, memory: 
         let mut newer = Vec::from_iter(roster.voters.iter().filter(|voter| voter.member.incarnation > joined));
         newer.sort_by_key(|voter| Reverse(voter.member.incarnation));
         let has_room = (roster.size() < roster.target + MAX_SURPLUS_VOTERS).or_bug(Bug::SurplusUnbounded, || true);
+        let is_needed = weakens(settings, &[roster.staying(&[]), vec![hint]].concat(), &roster.staying(&[]));
         let may_grow = match settings.one_group_per_node() {
             true => hint.replicas <= 1 && roster.size() < settings.full_size(),
-            false => !newer.is_empty() && has_room,
+            false => (is_needed || !newer.is_empty()) && has_room,
         };
         let mut options = may_grow.then(Vec::new).into_iter().chain(newer.iter().map(|voter| vec![voter.node()]));
         let remove = options.find(|remove| {

@@ -146,8 +146,7 @@ fn the_wait_for_votes_lasts_only_while_votes_return() {
 
 #[test]
 fn a_replaced_learner_waits_for_its_vote() {
-    let mut replaced = member_of(1, "learner", 5, 9);
-    replaced.configuration.as_mut().unwrap().members[5].incarnation = Incarnation(2);
+    let replaced = member_of(1, "learner", 5, 9);
     assert!(unready(&mut restarted(), &[replaced], &short_lived(), at(1)).is_some_and(|it| it.contains("vote again")));
 }
 
@@ -156,7 +155,7 @@ fn a_learner_that_no_group_awaits_is_ready() {
     let mut unmanaged = short_lived();
     unmanaged.switches.resilience = false;
     let long_lived = Settings { demotes: false, ..short_lived() };
-    for (voters, settings) in [(5, short_lived()), (3, unmanaged), (3, long_lived)] {
+    for (voters, settings) in [(3, unmanaged), (3, long_lived)] {
         assert_eq!(unready(&mut restarted(), &[member_of(1, "learner", voters, 9)], &settings, at(1)), None);
     }
     let removed = ReplicaStatus { membership: Membership::Former, ..member_of(1, "learner", 3, 9) };

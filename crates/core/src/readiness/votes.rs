@@ -8,8 +8,8 @@ use crate::policy::Settings;
 use crate::time::Instant;
 use std::time::Duration;
 
-/// The wait ends if the node has regained no vote for this long. A group may have no leader, or may reject a node that
-/// is degraded or full. A leader of release 0.4.0 promotes in batches, which are 10 s apart.
+/// The wait ends if the node has regained no vote for this long. A group may have no leader, may not need the node,
+/// or may reject it as degraded or full. A leader of release 0.4.0 promotes in batches, which are 10 s apart.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of a node's wait for its votes.
@@ -43,13 +43,9 @@ impl VoteWait {
     }
 }
 
-/// Returns true if the replica is a learner that its group will promote, because the group is shrunken or has replaced
-/// it. The replacements of a stopped zone are in the other zones, so the group depends on one of those until then.
+/// Returns true if the replica is a learner that its group may promote. Even a complete group can need it, because the
+/// replacements of a stopped zone are in the other zones.
 fn awaits_vote(status: &ReplicaStatus, settings: &Settings) -> bool {
-    let is_wanted = status.configuration.as_ref().is_some_and(|it| {
-        it.voters().count() < settings.target_size
-            || it.voters().any(|voter| voter.incarnation > status.replica.incarnation)
-    });
-    (settings.demotes && settings.switches.resilience && status.role == "learner" && is_wanted)
+    (settings.demotes && settings.switches.resilience && status.role == "learner")
         .or_bug(Bug::ReadyWithoutVote, || false)
 }

@@ -139,6 +139,16 @@ fn a_returned_member_does_not_make_its_group_depend_on_a_zone() {
 }
 
 #[test]
+fn the_newest_member_votes_again_if_its_group_depends_on_a_zone() {
+    for (nodes, zones, expected) in [("VVVVVVr", "aabbbcc", "+7"), ("VVVVVr", "bbbcca", "+6"), ("VVVVVr", "aabbcc", "")]
+    {
+        let mut fixture = with_replacements(nodes);
+        fixture.zones(&Vec::from_iter((0..zones.len()).map(|index| &zones[index..=index])));
+        assert_eq!(fixture.at_once(1), expected, "{zones}");
+    }
+}
+
+#[test]
 fn a_leader_with_a_low_target_keeps_learners_until_it_knows_the_settings() {
     let mut fixture = Fixture::short_lived(3, "VVVxx");
     assert_eq!(fixture.at_once(1), "-4 -5");
