@@ -73,7 +73,7 @@ async fn waiting_outlasts_failures_but_not_a_wrong_name() {
 #[tokio::test]
 async fn waiting_does_not_end_in_a_pause_of_a_fault() {
     expect_exit(4, "1 --wait --timeout 9s", |request| Some((request, request > 6))).await;
-    expect_exit(4, "1 --wait --timeout 9s", |request| Some((request, request > 2))).await;
+    expect_exit(4, "1 --wait --timeout 9s", |request| Some((request, request > 3))).await;
 }
 
 #[tokio::test]
