@@ -91,7 +91,8 @@ function showPanel() {
       hint = Object.keys(orders).some(mayRun)
         ? "You can review each plan before it runs."
         : "Your roles permit no operations here.";
-    if (!by("panel-actions").querySelector(":focus"))
+    // A closed dialog returns the focus to its button, which must not freeze the forms.
+    if (!by("panel-actions").querySelector(":focus:not(button)"))
       keepChoices(() =>
         showOne(by("panel-actions"), [choices, user && user.orders], () =>
           section(
