@@ -167,8 +167,14 @@ impl World {
         let replaces_dead = matches!(proposal.reason, Reason::MemberLost { .. } | Reason::MemberSuperseded { .. });
         let may_shrink = replaces_dead && removed.all(|hint| matches!(hint.health, Health::Dead { .. }));
         let least = if may_shrink { rules.settings.min_size } else { rules.settings.target_size };
+        // A leader cannot consider the machine of a voter that died before gossip had reported it.
+        let counts = |node: &NodeId| match hints.iter().find(|hint| hint.node == *node) {
+            Some(hint) => hint.host.is_some() || !matches!(hint.health, Health::Dead { .. }),
+            None => !self.observer.has_lost_disk(*node),
+        };
+        let [from, to] = [&before, &after]
+            .map(|nodes| rules.crowding(&self.hosts_of(&Vec::from_iter(nodes.iter().copied().filter(counts)))));
         let (before, after) = (self.hosts_of(&before), self.hosts_of(&after));
-        let (from, to) = (rules.crowding(&before), rules.crowding(&after));
         let is_shrunken = rules.settings.demotes && state.configuration.members.len() > before.len();
         let keeps_spread = match proposal.reason {
             Reason::MemberReturned { .. } => !change.weakens(),
