@@ -1,4 +1,4 @@
-//! What a salvage can know about a node that has crashed with entries that its store has not flushed.
+//! Tests `salvage` on nodes that have crashed before their data store flushed all log entries.
 
 use scatter_core::applier::Applier;
 use scatter_core::codec::Encode;

@@ -25,7 +25,7 @@ const MIN_FAILED_CHECKS: u32 = 3;
 /// The maximum number of suspect links that are checked at once.
 const MAX_RECHECKS: usize = 16;
 
-/// What the node knows about a peer from other sources than the link to it.
+/// A peer's state according to gossip and group membership, independent of the link to that peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Presence {
     /// The peer is believed to run. A failed link keeps dialling, so that its repair is noticed.

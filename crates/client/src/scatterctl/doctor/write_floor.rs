@@ -1,4 +1,4 @@
-//! Notes on how few disks a group acknowledges writes after demotions, if that is fewer than usual.
+//! Reports a group's smallest write quorum after demotions, if that is below its usual one.
 //!
 //! The note changes neither the exit code nor the verdict, because it describes a setting and not a fault.
 
