@@ -234,6 +234,30 @@ find_node() {
     fi
 }
 
+# golang PROGRAM: a program from one environment with Go and golangci-lint. The PATH is not searched.
+golang() (
+    go=1.26.3 linter=2.12.2
+    prefix=$cache/go-$go-golangci-lint-$linter
+    exec 9>"$prefix.lock"
+    flock 9
+    if [ ! -e "$prefix/complete" ]; then
+        command -v micromamba >/dev/null || fail "micromamba is missing; it installs Go and golangci-lint"
+        rm -rf "$prefix"
+        work=$(mktemp -d "$cache/fetch.XXXXXX")
+        trap 'rm -rf "$work"' EXIT
+        micromamba create -q -y -r "$work" -p "$prefix" --override-channels -c conda-forge \
+            "go-nocgo=$go" "golangci-lint=$linter" >&2 || fail "could not install Go and golangci-lint"
+        # The race detector needs a C compiler, and this build of Go names none. It also must not download a newer Go.
+        printf '%s\n' CGO_ENABLED=1 CC=cc GOTOOLCHAIN=local >"$prefix/go/go.env"
+        touch "$prefix/complete"
+    fi
+    echo "$prefix/bin/$1"
+)
+
+find_go() { golang go; }
+
+find_golangci-lint() { golang golangci-lint; }
+
 find_actionlint() { conda actionlint=1.7.12 actionlint; }
 
 find_cargo-deny() { conda cargo-deny=0.19.0 cargo-deny; }
