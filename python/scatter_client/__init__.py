@@ -12,10 +12,11 @@ from ._errors import (
     RefusedError,
     ScatterError,
     SessionLostError,
+    StorageQuotaError,
     UnavailableError,
     UnknownOutcomeError,
 )
-from ._rows import Entry
+from ._rows import Entry, Size, Usage
 from ._session import Lock
 from ._steps import If, Op, Result
 from ._sync.client import Client
@@ -45,8 +46,11 @@ __all__ = [
     "ScatterError",
     "Session",
     "SessionLostError",
+    "Size",
+    "StorageQuotaError",
     "Transaction",
     "UnavailableError",
     "UnknownOutcomeError",
+    "Usage",
     "Watch",
 ]

@@ -1,5 +1,7 @@
 """The exceptions, grouped by what the caller may conclude."""
 
+from ._rows import Size
+
 
 class ScatterError(Exception):
     """The base class of this package's exceptions."""
@@ -42,6 +44,14 @@ class RefusedError(NotAppliedError):
 
     def __str__(self) -> str:
         return f"{self.status} {self.kind or 'error'}: {self.detail}"
+
+
+class StorageQuotaError(RefusedError):
+    """The `usage` of `prefix` is over its `limit`. Reads and deletes still work."""
+
+    prefix: str
+    usage: Size
+    limit: Size
 
 
 class SessionLostError(ScatterError):

@@ -1,11 +1,12 @@
 """Replies, and what a failed attempt says about its request."""
 
 import json
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
-from ._errors import RefusedError
-from ._rows import Json
+from ._errors import RefusedError, StorageQuotaError, UnavailableError, UnknownOutcomeError
+from ._rows import Json, to_size
 
 PROBLEM_PREFIX = "urn:scatter:problem:"
 MAX_RETRY_AFTER = 300.0
@@ -41,6 +42,25 @@ class Reply(NamedTuple):
         return min(float(delay), MAX_RETRY_AFTER) if delay.isdecimal() else 0
 
 
+@contextmanager
+def parsing(is_write: bool = False) -> Iterator[None]:
+    """Reports a successful reply that lacks its result, such as a proxy's login page."""
+    try:
+        yield
+    except (ValueError, KeyError, TypeError) as error:
+        kind = UnknownOutcomeError if is_write else UnavailableError
+        raise kind("the reply is incomplete or not from Scatter") from error
+
+
+def _to_error(problem: Json) -> RefusedError:
+    status, kind, detail = problem["status"], problem["type"].removeprefix(PROBLEM_PREFIX), problem["detail"]
+    if kind != "storage-quota":
+        return RefusedError(status, kind, detail)
+    error = StorageQuotaError(status, kind, detail)
+    error.prefix, error.usage, error.limit = problem["prefix"], to_size(problem["usage"]), to_size(problem["limit"])
+    return error
+
+
 class Failure(NamedTuple):
     """What is known about one failed attempt."""
 
@@ -51,7 +71,7 @@ class Failure(NamedTuple):
 
     @staticmethod
     def of_problem(problem: Json) -> "Failure":
-        error = RefusedError(problem["status"], problem["type"].removeprefix(PROBLEM_PREFIX), problem["detail"])
+        error = _to_error(problem)
         is_unknown = problem.get("outcome", "unknown" if error.status >= 500 else "") == "unknown"
         return Failure(error, problem["retryable"] or is_unknown, is_unknown)
 

@@ -18,6 +18,23 @@ class Entry(NamedTuple):
     value: bytes
 
 
+class Size(NamedTuple):
+    """An amount of storage. In a limit, None means unlimited."""
+
+    keys: int | None
+    bytes: int | None
+
+
+class Usage(NamedTuple):
+    """The storage that a prefix uses. `exceeded` is true if that is over the prefix's quota, `limit`."""
+
+    keys: int
+    bytes: int
+    exact: bool
+    limit: Size
+    exceeded: bool
+
+
 def to_bytes(data: Data) -> bytes:
     if isinstance(data, str):
         return data.encode(errors="surrogateescape")
@@ -45,6 +62,15 @@ def to_entry(row: Json) -> Entry:
         return to_bytes(row[name]) if name in row else base64.b64decode(row.get(f"{name}_base64", ""))
 
     return Entry(to_text(field("key")), row["version"], field("value"))
+
+
+def to_size(fields: Json | None) -> Size:
+    return Size(fields.get("keys"), fields.get("bytes")) if fields else Size(None, None)
+
+
+def to_usage(reply: Json) -> Usage:
+    limit = to_size(reply.get("limit"))
+    return Usage(reply["keys"], reply["bytes"], reply["exact"], limit, bool(reply.get("exceeded")))
 
 
 def to_ttl(row: Json | None) -> float | None:

@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from blocking import Blocking, Connect, background_loop
-from dev_cluster import free_offset, run_script, split
+from dev_cluster import free_offset, split
 from harness import TIMEOUT, Process
 from proxy import Proxy
 from scatter_client import AsyncClient, Client, Op
@@ -20,8 +20,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureCluster]
         SecureCluster(tmp_path_factory.mktemp("cluster"), free_offset()) as cluster,
         pytest.MonkeyPatch.context() as environment,
     ):
-        # Locks must work although their wait exceeds this maximum.
-        run_script(cluster, "run.sh", SECURE="1", SCATTER_API__MAXIMUM_TIMEOUT_MS="29000").expect("Scatter is ready")
+        cluster.launch()
         for name, value in cluster.client_variables().items():
             environment.setenv(name, value)
         with Client(timeout=TIMEOUT) as client:

@@ -14,6 +14,8 @@ from harness import TIMEOUT
 from secure_cluster import SecureCluster, url
 
 Action = Literal["pass", "lose", "delay request", "delay reply"] | httpx.Response
+# These headers of a reply describe only the connection to the gateway.
+HOP_HEADERS = {"connection", "content-encoding", "content-length", "keep-alive", "transfer-encoding"}
 
 
 def refusal(status: int, kind: str, retry_after: int | None = None, **fields: object) -> httpx.Response:
@@ -23,14 +25,21 @@ def refusal(status: int, kind: str, retry_after: int | None = None, **fields: ob
     return httpx.Response(status, headers=headers, json={**problem, "retryable": retry_after is not None, **fields})
 
 
+def over_quota(prefix: str) -> httpx.Response:
+    usage, limit = {"keys": 3, "bytes": 40}, {"keys": 2, "bytes": None}
+    return refusal(507, "storage-quota", prefix=prefix, usage=usage, limit=limit)
+
+
 class Proxy(ThreadingHTTPServer):
     """Each write of keys takes the next action of `plan`, and is noted in `writes` and `paths`.
 
     A delay sets `is_delaying`, and lasts until `resume` is set. `has_resumed` is set once the gateway has replied.
     """
 
-    def __init__(self, cluster: SecureCluster) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+    request_queue_size = 128
+
+    def __init__(self, cluster: SecureCluster, handler: type["Handler"] | None = None) -> None:
+        super().__init__(("127.0.0.1", 0), handler or Handler)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(cluster.file("gateway.pem"), cluster.file("gateway.key"))
         self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
@@ -51,15 +60,28 @@ class Handler(BaseHTTPRequestHandler):
 
     def handle(self) -> None:
         # The client may have left, or the test may have ended.
-        with suppress(OSError, RuntimeError):
+        with suppress(OSError, RuntimeError, httpx.TransportError):
             super().handle()
 
     def delay(self) -> None:
         self.server.is_delaying.set()
         self.server.resume.wait(TIMEOUT)
 
-    def forward(self) -> None:
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+    def send_head(self, reply: httpx.Response, framing: str, value: str) -> None:
+        self.send_response_only(reply.status_code)
+        for name in reply.headers.keys() - HOP_HEADERS:
+            self.send_header(name, reply.headers[name])
+        self.send_header(framing, value)
+        self.end_headers()
+
+    def send_reply(self, reply: httpx.Response) -> None:
+        self.send_head(reply, "Content-Length", str(len(reply.content)))
+        self.wfile.write(reply.content)
+
+    def serve(self) -> None:
+        self.forward(self.rfile.read(int(self.headers.get("Content-Length", 0))))
+
+    def forward(self, body: bytes) -> None:
         self.server.bodies.append(body)
         action: Action = "pass"
         if "Idempotency-Key" in self.headers or self.requestline.startswith(self.server.also_planned):
@@ -79,11 +101,6 @@ class Handler(BaseHTTPRequestHandler):
         if action == "lose":
             self.close_connection = True
         else:
-            self.send_response_only(reply.status_code)
-            for name in {"content-type", "etag", "retry-after"} & reply.headers.keys():
-                self.send_header(name, reply.headers[name])
-            self.send_header("Content-Length", str(len(reply.content)))
-            self.end_headers()
-            self.wfile.write(reply.content)
+            self.send_reply(reply)
 
-    do_GET = do_PUT = do_POST = do_DELETE = forward  # noqa: N815
+    do_GET = do_PUT = do_POST = do_DELETE = serve  # noqa: N815

@@ -26,6 +26,10 @@ def sockets(process: int | str = "self") -> set[str]:
 
 
 class SecureCluster(Terminal):
+    def launch(self) -> None:
+        # Locks must work although their wait exceeds this maximum.
+        run_script(self, "run.sh", SECURE="1", SCATTER_API__MAXIMUM_TIMEOUT_MS="29000").expect("Scatter is ready")
+
     def file(self, name: str) -> str:
         return str(self.directory / "data/security" / name)
 

@@ -9,7 +9,8 @@ from typing import Self, TypeVar
 from .._errors import ConditionFailedError, SessionLostConditionError
 from .._fences import Conditions
 from .._mirror import Mirror
-from .._rows import Data, Entry, query, to_bytes, to_entry, to_keys, to_text, to_ttl
+from .._replies import parsing
+from .._rows import Data, Entry, Usage, query, to_bytes, to_entry, to_keys, to_text, to_ttl, to_usage
 from .._servers import default_token, parse_servers
 from .._steps import If, Op, Owner, Result
 from .._watch import Event
@@ -142,9 +143,11 @@ class AsyncClient:
         )
         while True:
             reply = await self._transport.call("GET", f"/v1/kv?{keys}{cursor}")
-            page = reply.json()
-            for row in page["keys"]:
-                yield to_entry(row)
+            with parsing():
+                page = reply.json()
+                entries = [to_entry(row) for row in page["keys"]]
+            for entry in entries:
+                yield entry
             if not page.get("cursor"):
                 return
             cursor = "&" + query(cursor=page["cursor"])
@@ -155,7 +158,14 @@ class AsyncClient:
         """Returns the keys of a prefix or of [start, end) at one moment, up to 32 MiB."""
         path = "/v1/kv?" + query(prefix=prefix, start=start, end=end, snapshot=True)
         reply = await self._transport.call("GET", path)
-        return [to_entry(row) for row in reply.json()["keys"]]
+        with parsing():
+            return [to_entry(row) for row in reply.json()["keys"]]
+
+    async def usage(self, prefix: Data) -> Usage:
+        """Returns the keys and bytes of a prefix that contains a slash, and its quota. The counts can lag."""
+        reply = await self._transport.call("GET", "/v1/usage?" + query(prefix=prefix))
+        with parsing():
+            return to_usage(reply.json())
 
     def watch(
         self, prefix: Data | None = None, *, key: Data | None = None, segment: str | None = None, after: str = ""

@@ -6,9 +6,9 @@
 import json
 from collections.abc import Iterable
 
-from .._errors import ConflictError, NotAppliedError, RefusedError, UnavailableError, UnknownOutcomeError
+from .._errors import ConflictError, NotAppliedError, RefusedError, UnknownOutcomeError
 from .._fences import Conditions
-from .._replies import Reply
+from .._replies import Reply, parsing
 from .._rows import Data, Entry, Json, query, to_base64, to_text
 from .._steps import If, Op, Result
 from . import runtime
@@ -33,12 +33,9 @@ def commit(
     response = transport.call(
         "POST", "/v1/txn", body, headers=headers, is_write=is_write, limits=limits, fences=fences
     )
-    try:
+    with parsing(is_write):
         reply = response.json()
         return Result(None if reply["succeeded"] else reply["failed"], reply.get("version", 0), reply["results"])
-    except (ValueError, KeyError, TypeError) as error:
-        kind = UnknownOutcomeError if is_write else UnavailableError
-        raise kind("the reply is incomplete or not from Scatter") from error
 
 
 def get(transport: Transport, key: Data, fences: Conditions | None = None) -> Entry | None:
@@ -48,7 +45,8 @@ def get(transport: Transport, key: Data, fences: Conditions | None = None) -> En
         if error.kind == "key-not-found":
             return None
         raise
-    return Entry(to_text(key), reply.version(), reply.body)
+    with parsing():
+        return Entry(to_text(key), reply.version(), reply.body)
 
 
 def read(
@@ -76,11 +74,9 @@ def delete_prefix(transport: Transport, prefix: bytes) -> int:
             if deleted:
                 raise UnknownOutcomeError(f"the prefix delete stopped after {deleted} keys: {error}") from error
             raise
-        try:
+        with parsing(is_write=True):
             progress = reply.json()
             deleted, cursor = deleted + int(progress["deleted"]), progress.get("cursor")
-        except (ValueError, KeyError, TypeError) as error:
-            raise UnknownOutcomeError("the reply is incomplete or not from Scatter") from error
         # The request takes no idempotency key, so a successful retry does not stop an earlier attempt.
         is_in_doubt |= attempts.is_in_doubt or progress.get("outcome") == "unknown"
         if reply.is_success():

@@ -21,6 +21,7 @@ from .._errors import (
     UnknownOutcomeTimeoutError,
 )
 from .._fences import Tenure
+from .._replies import parsing
 from .._rows import Data, milliseconds, query, to_bytes, to_text
 from .._session import Lock
 from .._steps import Op
@@ -133,7 +134,8 @@ class Session:
             if error.kind == "session-not-found":
                 self._give_up(str(error))
             raise
-        return Lock(key, reply.version())
+        with parsing(is_write=True):
+            return Lock(key, reply.version())
 
     def _withdraw(self, request: Callable[[Limits], Lock | None], limits: Limits) -> None:
         """Repeats an abandoned request without its wait, and releases the lock if the request has won.
@@ -191,7 +193,10 @@ class Session:
         sent = now()
         # Short attempts leave time to replace a server that hangs or is busy.
         limits = Limits(self._trusted_time(), self._ttl / 5, self._trusted_time)
-        self._transport.call("PUT", self._path, limits=limits, attempts=Attempts(max_refusals=1))
+        reply = self._transport.call("PUT", self._path, limits=limits, attempts=Attempts(max_refusals=1))
+        # A proxy's page with the status 200 renews nothing.
+        with parsing():
+            int(reply.json()["ttl_ms"])
         self._renewed = sent
 
     def _verify_locks(self) -> None:
@@ -233,7 +238,8 @@ class Session:
 @contextmanager
 def open_session(transport: Transport, ttl: float) -> Iterator[Session]:
     reply = transport.call("POST", f"/v1/sessions?ttl={milliseconds(ttl)}ms")
-    session = Session(transport, reply.json()["id"], ttl)
+    with parsing():
+        session = Session(transport, reply.json()["id"], ttl)
     process, is_interrupted, stop_keep_alives = os.getpid(), False, None
     try:
         transport.register(session)

@@ -1,0 +1,81 @@
+"""Fixtures: one secured cluster, the command of each language's driver, and a bench for each test."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench import Bench
+from dev_cluster import free_offset
+from harness import TIMEOUT, TOP, until
+from scatter_client import Client
+from secure_cluster import SecureCluster, url
+
+Command = list[str | Path]
+# A double cannot hold the versions above this floor.
+VERSION_FLOOR = 2**60
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    # A quota changes how the gateway treats writes, so no other test follows.
+    items.sort(key=lambda item: item.path.name == "test_quota.py")
+
+
+def tool(name: str) -> str:
+    return subprocess.check_output([TOP / "scripts/tools.sh", name], text=True).strip()
+
+
+@pytest.fixture(scope="session")
+def python_driver() -> Command:
+    return [sys.executable, "-B", TOP / "conformance/drivers/python.py"]
+
+
+@pytest.fixture(scope="session")
+def naive_driver() -> Command:
+    return [sys.executable, "-B", TOP / "conformance/drivers/naive.py"]
+
+
+@pytest.fixture(scope="session")
+def go_driver(tmp_path_factory: pytest.TempPathFactory) -> Command:
+    program = tmp_path_factory.mktemp("driver") / "driver"
+    build: Command = [tool("go"), "build", "-race", "-buildvcs=false", "-o", program, "./internal/driver"]
+    subprocess.run(build, cwd=TOP / "go", check=True)
+    return [program]
+
+
+@pytest.fixture(scope="session")
+def javascript_driver() -> Command:
+    return [tool("node"), TOP / "javascript/test/driver.js"]
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureCluster]:
+    with SecureCluster(tmp_path_factory.mktemp("cluster"), free_offset()) as cluster:
+        cluster.launch()
+        operator = {"Authorization": "Bearer " + Path(cluster.file("operator.token")).read_text().strip()}
+        with cluster.http() as http:
+            # A new cluster enables its features after a delay.
+            path = f"/v1/version-floor?above={VERSION_FLOOR}&force=true"
+            until(lambda: http.post(path, headers=operator).is_success, "the version floor")
+        yield cluster
+
+
+@pytest.fixture(scope="session")
+def store(cluster: SecureCluster) -> Iterator[Client]:
+    token, authority = Path(cluster.file("app.token")).read_text(), cluster.file("authority.pem")
+    with Client(url(cluster.gateway_port), token=token, authority=authority, timeout=TIMEOUT) as client:
+        client.snapshot("ready/")
+        yield client
+
+
+@pytest.fixture(params=["python", "go", "javascript"])
+def language(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def bench(language: str, cluster: SecureCluster, store: Client, request: pytest.FixtureRequest) -> Iterator[Bench]:
+    with Bench(cluster, store, request.getfixturevalue(f"{language}_driver")) as bench:
+        yield bench

@@ -1,0 +1,177 @@
+"""The suite's end of the driver protocol. Keys are `str` and values are `bytes`, as in the Python client."""
+
+import base64
+import json
+import os
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from threading import Event, Thread
+from typing import Any
+
+from harness import TIMEOUT, until
+from scatter_client import Change
+
+Json = dict[str, Any]
+KEY_FIELDS = ("key", "keys", "prefix", "start", "end")
+WIDE_FIELDS = ("version", "token", "by", "number", "at_least", "at_most")
+
+
+@dataclass(frozen=True)
+class Failure:
+    kind: str
+    not_applied: bool = False
+    message: str = ""
+    problem: str = ""
+    status: int = 0
+    prefix: str = ""
+    failed: int | None = None
+
+
+class Call:
+    """A command, and the messages that it has received so far."""
+
+    def __init__(self, number: int, op: str) -> None:
+        self.id, self.op = number, op
+        self.items: list[Json] = []
+        self._reply: Json = {}
+        self._has_ended = Event()
+
+    def receive(self, message: Json) -> None:
+        assert not self.has_ended(), f"`{self.op}` sent a message after its reply"
+        if "item" in message:
+            self.items.append(message["item"])
+        else:
+            self._reply = message
+            self._has_ended.set()
+
+    def has_ended(self) -> bool:
+        return self._has_ended.is_set()
+
+    def failure(self) -> Failure | None:
+        """Waits for the reply, and returns its error if it has one."""
+        assert self._has_ended.wait(TIMEOUT), f"`{self.op}` did not return"
+        assert self._reply, f"the driver stopped during `{self.op}`"
+        error = self._reply.get("error")
+        return Failure(**{name: value for name, value in error.items() if value is not None}) if error else None
+
+    def result(self) -> Json:
+        assert not (failure := self.failure()), f"`{self.op}` failed: {failure}"
+        return self._reply.get("ok") or {}
+
+    def error(self, *kinds: str) -> Failure:
+        """Returns the error, which must have one of these kinds if any are given."""
+        assert (failure := self.failure()), f"`{self.op}` succeeded with {self._reply.get('ok')}"
+        assert not kinds or failure.kind in kinds, f"`{self.op}` must fail as {' or '.join(kinds)}: {failure}"
+        assert not (failure.kind == "unknown" and failure.not_applied), f"the error contradicts itself: {failure}"
+        return failure
+
+    def events(self) -> list[str]:
+        return [item["kind"] for item in self.items]
+
+    def changes(self) -> list[Change]:
+        return [to_change(row) for item in self.items for row in item.get("changes") or []]
+
+    def states(self) -> list[dict[str, bytes]]:
+        return [{row["key"]: row["value"] for row in item.get("entries") or []} for item in self.items]
+
+    def await_live(self) -> None:
+        until(lambda: "live" in self.events() or self._check_running(), "`live`")
+
+    def await_change(self, version: int) -> None:
+        until(lambda: version in (it.version for it in self.changes()) or self._check_running(), "a change")
+
+    def await_key(self, key: str, value: bytes) -> None:
+        until(lambda: value in (state.get(key) for state in self.states()) or self._check_running(), f"{key!r}")
+
+    def _check_running(self) -> bool:
+        assert not self.has_ended(), f"`{self.op}` ended: {self._reply}"
+        return False
+
+
+def to_change(row: Json) -> Change:
+    return Change(row["key"], row["version"], row.get("value"))
+
+
+def _encode(value: Any, name: str = "") -> Any:
+    if isinstance(value, Call):
+        return value.id
+    if isinstance(value, dict):
+        return {field: _encode(item, field) for field, item in value.items()}
+    if isinstance(value, list):
+        return [_encode(item, name) for item in value]
+    if name in (*KEY_FIELDS, "value"):
+        return base64.b64encode(value if isinstance(value, bytes) else value.encode(errors="surrogateescape")).decode()
+    return str(value) if name in WIDE_FIELDS else value
+
+
+def _decode(fields: Json) -> Json:
+    for name, value in fields.items():
+        if value is not None and name in WIDE_FIELDS:
+            assert isinstance(value, str), f"`{name}` must be a string"
+            fields[name] = int(value)
+        elif value is not None and name in ("key", "prefix", "value"):
+            data = base64.b64decode(value, validate=True)
+            fields[name] = data if name == "value" else data.decode(errors="surrogateescape")
+    return fields
+
+
+class Driver:
+    """A running driver. Its standard error appears in the report of a failed test."""
+
+    def __init__(self, command: Sequence[str | Path], variables: dict[str, str]) -> None:
+        variables = {"PATH": os.environ["PATH"], **variables}
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables)
+        self._calls: list[Call] = []
+        self._violation: Exception | None = None
+        self._reader = Thread(target=self._read, daemon=True)
+        self._reader.start()
+
+    def start(self, op: str, **fields: Any) -> Call:
+        assert self.process.stdin
+        call = Call(len(self._calls) + 1, op)
+        self._calls.append(call)
+        self.process.stdin.write(json.dumps({"id": call.id, "op": op, **_encode(fields)}).encode() + b"\n")
+        self.process.stdin.flush()
+        return call
+
+    def call(self, op: str, **fields: Any) -> Json:
+        return self.start(op, **fields).result()
+
+    def create(self, op: str, **fields: Any) -> Call:
+        """Runs a command that must succeed, and returns it as the name of its session or lock."""
+        call = self.start(op, **fields)
+        call.result()
+        return call
+
+    def cancel(self, call: Call) -> None:
+        self.call("cancel", target=call)
+
+    def is_trusted(self, session: Call) -> bool:
+        return bool(self.call("is_trusted", session=session).get("trusted"))
+
+    def close(self) -> None:
+        assert self.process.stdin
+        try:
+            self.process.stdin.close()
+            code = self.process.wait(TIMEOUT)
+        finally:
+            self.process.kill()
+            self.process.wait()
+        self._reader.join()
+        assert not self._violation, f"the driver broke the protocol: {self._violation!r}"
+        assert code == 0, f"the driver exited with code {code}"
+
+    def _read(self) -> None:
+        assert self.process.stdout
+        try:
+            with self.process.stdout as lines:
+                for line in lines:
+                    message = json.loads(line, object_hook=_decode)
+                    self._calls[message["id"] - 1].receive(message)
+        except Exception as error:
+            self._violation = error
+        for call in self._calls:
+            if not call.has_ended():
+                call.receive({})

@@ -1,0 +1,222 @@
+"""A proxy that records every request, and applies a planned fault to each kind of request."""
+
+import json
+import re
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from threading import Event, Lock
+from typing import Literal
+
+import httpx
+
+from harness import TIMEOUT, until
+from proxy import Handler, Proxy
+from secure_cluster import SecureCluster
+
+Kind = Literal["read", "write", "lock", "open_session", "keep_alive", "end_session", "watch"]
+SESSION_KINDS: dict[str, Kind] = {"POST": "open_session", "PUT": "keep_alive", "DELETE": "end_session"}
+# Turns the gateway's events and comments into the chunks that the client gets.
+Edit = Callable[[Iterator[bytes]], Iterable[bytes]]
+
+
+class Exchange:
+    """One request. The connection is closed unless its fault completes a reply."""
+
+    def __init__(self, handler: "FaultHandler", body: bytes) -> None:
+        self.handler, self.proxy, self.body = handler, handler.server, body
+        self.path, self.headers = handler.path, httpx.Headers(handler.headers.items())
+        self.idempotency_key: str | None = self.headers.get("Idempotency-Key")
+        self.kind, self.arrived = self._classify(), time.monotonic()
+        # The status of the gateway's reply.
+        self.status: int | None = None
+        self.is_answered = self.has_ended = False
+
+    def ask(self, stream: bool = False) -> httpx.Response:
+        gateway = self.proxy.gateway
+        request = gateway.build_request(self.handler.command, self.path, content=self.body, headers=self.headers)
+        reply = gateway.send(request, stream=stream)
+        self.status = reply.status_code
+        return reply
+
+    def answer(self, reply: httpx.Response) -> None:
+        self.proxy.wait_while_silent()
+        self.is_answered = True
+        self.handler.send_reply(reply)
+
+    def relay(self, edit: Edit = iter) -> None:
+        """Streams a watch. The reply ends properly once `edit` returns."""
+        with closing(self.ask(stream=True)) as reply:
+            self.handler.send_head(reply, "Transfer-Encoding", "chunked")
+            for chunk in edit(_events(reply)):
+                self.proxy.wait_while_silent()
+                self.handler.wfile.write(b"%x\r\n%s\r\n" % (len(chunk), chunk))
+            self.handler.wfile.write(b"0\r\n\r\n")
+
+    def _classify(self) -> Kind:
+        method = self.handler.command
+        if self.path.startswith("/v1/watch"):
+            return "watch"
+        if self.path.startswith("/v1/sessions"):
+            return SESSION_KINDS.get(method, "read")
+        if self.path.startswith("/v1/txn"):
+            return "write" if any(step["op"] != "get" for step in json.loads(self.body).get("then") or []) else "read"
+        if method == "PUT" and "If-None-Match" in self.headers and re.search("[?&]session=", self.path):
+            return "lock"
+        return "read" if method == "GET" else "write"
+
+
+def _events(reply: httpx.Response) -> Iterator[bytes]:
+    rest = b""
+    for data in reply.iter_bytes():
+        *events, rest = (rest + data).split(b"\n\n")
+        yield from (event + b"\n\n" for event in events)
+    if rest:
+        yield rest
+
+
+# A response stands for the fault that sends it without asking the gateway.
+Fault = Callable[[Exchange], None] | httpx.Response
+
+
+def page(status: int, **headers: str) -> httpx.Response:
+    return httpx.Response(status, headers=headers, html="<h1>A proxy wrote this page</h1>")
+
+
+def forward(exchange: Exchange) -> None:
+    if exchange.kind == "watch":
+        exchange.relay()
+    else:
+        exchange.answer(exchange.ask())
+
+
+def lose_reply(exchange: Exchange) -> None:
+    exchange.ask()
+
+
+def hang(exchange: Exchange) -> None:
+    exchange.proxy.is_healed.wait()
+
+
+def replace_reply(reply: httpx.Response) -> Fault:
+    def fault(exchange: Exchange) -> None:
+        exchange.ask()
+        exchange.answer(reply)
+
+    return fault
+
+
+def cut_body(exchange: Exchange) -> None:
+    reply = exchange.ask()
+    exchange.handler.send_head(reply, "Content-Length", str(len(reply.content)))
+    exchange.handler.wfile.write(reply.content[: len(reply.content) // 2])
+
+
+def stall_body(exchange: Exchange) -> None:
+    cut_body(exchange)
+    hang(exchange)
+
+
+def shorten_wait(exchange: Exchange) -> None:
+    exchange.path = re.sub(r"(?<=[?&]wait=)\w+", "100ms", exchange.path)
+    forward(exchange)
+
+
+def edit_events(edit: Edit) -> Fault:
+    return lambda exchange: exchange.relay(edit)
+
+
+def forget_cursor(exchange: Exchange) -> None:
+    """Changes a watch's request so that the gateway begins with `reset`, as if its history were too short."""
+    exchange.headers.pop("Last-Event-ID", None)
+    parameters = [pair for pair in exchange.path.partition("?")[2].split("&") if not re.match("cursor=|from=", pair)]
+    exchange.path = "/v1/watch?" + "&".join([*parameters, "from=state"])
+
+
+class Gate:
+    """Holds back a request, a reply or an event until the test opens it."""
+
+    def __init__(self) -> None:
+        self._is_reached, self._is_open = Event(), Event()
+
+    def stop(self) -> None:
+        self._is_reached.set()
+        self._is_open.wait()
+
+    def hold_request(self, exchange: Exchange) -> None:
+        self.stop()
+        forward(exchange)
+
+    def hold_reply(self, exchange: Exchange) -> None:
+        reply = exchange.ask()
+        self.stop()
+        exchange.answer(reply)
+
+    def hold_live(self, events: Iterator[bytes]) -> Iterator[bytes]:
+        for event in events:
+            if event.startswith(b"event: live"):
+                self.stop()
+            yield event
+
+    def await_arrival(self) -> None:
+        assert self._is_reached.wait(TIMEOUT), "nothing reached the gate"
+
+    def open(self) -> None:
+        self._is_open.set()
+
+
+class FaultProxy(Proxy):
+    def __init__(self, cluster: SecureCluster) -> None:
+        super().__init__(cluster, FaultHandler)
+        self.is_healed, self.is_silent = Event(), False
+        self._exchanges: list[Exchange] = []
+        self._faults: dict[Kind, Iterator[Fault]] = {}
+        self._gates: list[Gate] = []
+        self._choosing = Lock()
+
+    def inject(self, kind: Kind, faults: Iterable[Fault]) -> None:
+        """Gives each further request of this kind the next fault. Requests pass once the faults have run out."""
+        self._faults[kind] = iter(faults)
+
+    def gate(self) -> Gate:
+        self._gates.append(Gate())
+        return self._gates[-1]
+
+    def seen(self, kind: Kind | None = None, status: int | None = None) -> list[Exchange]:
+        return [it for it in self._exchanges if kind in (None, it.kind) and status in (None, it.status)]
+
+    def await_ends(self, kind: Kind) -> None:
+        until(lambda: all(exchange.has_ended for exchange in self.seen(kind)), f"the end of each {kind} request")
+
+    def wait_while_silent(self) -> None:
+        if self.is_silent:
+            self.is_healed.wait()
+
+    def heal(self) -> None:
+        """Ends all faults for good."""
+        self._faults.clear()
+        self.is_healed.set()
+        for gate in self._gates:
+            gate.open()
+
+    def admit(self, exchange: Exchange) -> Fault:
+        with self._choosing:
+            self._exchanges.append(exchange)
+            return next(self._faults.get(exchange.kind, iter(())), forward)
+
+
+class FaultHandler(Handler):
+    server: FaultProxy
+
+    def forward(self, body: bytes) -> None:
+        exchange = Exchange(self, body)
+        try:
+            fault = self.server.admit(exchange)
+            self.server.wait_while_silent()
+            if isinstance(fault, httpx.Response):
+                exchange.answer(fault)
+            else:
+                fault(exchange)
+        finally:
+            exchange.has_ended = True
+            self.close_connection |= not exchange.is_answered

@@ -1,0 +1,38 @@
+"""A prefix that reaches its storage quota."""
+
+from bench import Bench
+from faults import lose_reply
+from harness import until
+
+
+def test_a_full_prefix_refuses_writes(bench: Bench) -> None:
+    def usage() -> tuple[int, bool]:
+        found = driver.call("usage", prefix=bench.prefix)["usage"]
+        assert int(found["bytes"]) >= int(found["keys"])
+        return int(found["keys"]), bool(found.get("exceeded"))
+
+    driver, keys = bench.connect(), [bench.config + name for name in "abc"]
+    session, lock = bench.elect(driver)
+    for key in keys:
+        driver.call("put", key=key, value="value")
+    until(lambda: usage() == (4, False), "the usage without a quota")
+    # This add is applied before the quota exists. Its retry arrives afterwards.
+    gate = bench.proxy.gate()
+    bench.proxy.inject("write", [lose_reply, gate.hold_request])
+    doubtful = driver.start("add", key=bench.counter, by=1)
+    gate.await_arrival()
+    bench.extend_auth_file(f'[prefix."{bench.prefix}"]\nkeys = 3')
+    until(lambda: driver.start("put", key=keys[0], value="value").failure(), "a refusal")
+    gate.open()
+    assert not doubtful.failure() or doubtful.error("unknown")
+
+    failure = driver.start("add", key=bench.counter, by=1, fence=lock).error("quota")
+    assert (failure.not_applied, failure.prefix, bench.count()) == (True, bench.prefix, 1)
+    driver.start("lock", session=session, key=bench.prefix + "another", value="").error("quota")
+    assert driver.is_trusted(session)
+    until(lambda: usage() == (5, True), "the usage above the quota")
+
+    for key in keys:
+        assert driver.call("delete", key=key, fence=lock)["deleted"]
+    until(lambda: not driver.start("add", key=bench.counter, by=1, fence=lock).failure(), "room for writes")
+    assert bench.count() == 2
