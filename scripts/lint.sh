@@ -29,10 +29,10 @@ lint_python() {
     mapfile -t all < <(files '*.py')
     check "$python/ruff" check "${all[@]}"
     check "$python/ruff" format --check "${all[@]}"
-    # One run per directory, because several have a module of the same name. Several use the recipes' harness.
+    # One run per directory, because several have a module of the same name. Several use other tests' harnesses.
     while read -r folder; do
         mapfile -t new < <(new_files ":(glob)$folder/*.py")
-        [ ${#new[@]} = 0 ] || MYPYPATH=$folder:recipes/tests:python \
+        [ ${#new[@]} = 0 ] || MYPYPATH=$folder:recipes/tests:python:python/tests \
             check "$python/mypy" --strict --config-file scripts/lint/mypy.ini --cache-dir "$scratch/mypy" "${new[@]}"
     done < <(folders "${all[@]}")
 }
