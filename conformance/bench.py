@@ -40,7 +40,12 @@ class Bench(ExitStack):
         return proxy
 
     def connect(
-        self, *servers: str, timeout: float = 300, attempt_timeout: float = 20, token_file: str = "", authority: str = ""
+        self,
+        *servers: str,
+        timeout: float = 300,
+        attempt_timeout: float = 20,
+        token_file: str = "",
+        authority: str = "",
     ) -> Driver:
         """Starts a driver, whose only server is `proxy` by default."""
         authority = authority or self.cluster.file("authority.pem")

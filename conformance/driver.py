@@ -11,7 +11,7 @@ from threading import Event, Thread
 from typing import Any
 
 from harness import TIMEOUT, until
-from scatter_client import Change
+from scatter_client import Change, Entry
 
 Json = dict[str, Any]
 KEY_FIELDS = ("key", "keys", "prefix", "start", "end")
@@ -71,7 +71,8 @@ class Call:
         return [item["kind"] for item in self.items]
 
     def changes(self) -> list[Change]:
-        return [to_change(row) for item in self.items for row in item.get("changes") or []]
+        rows = (row for item in self.items for row in item.get("changes") or [])
+        return [Change(row["key"], row["version"], row.get("value")) for row in rows]
 
     def states(self) -> list[dict[str, bytes]]:
         return [{row["key"]: row["value"] for row in item.get("entries") or []} for item in self.items]
@@ -90,8 +91,8 @@ class Call:
         return False
 
 
-def to_change(row: Json) -> Change:
-    return Change(row["key"], row["version"], row.get("value"))
+def to_entry(row: Json) -> Entry:
+    return Entry(row["key"], row["version"], row["value"])
 
 
 def _encode(value: Any, name: str = "") -> Any:

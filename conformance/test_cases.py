@@ -72,8 +72,8 @@ def test_the_leader_is_paused(bench: Bench) -> None:
     _, lock = bench.elect(leader, SHORT_TTL)
     leader.process.send_signal(signal.SIGSTOP)
     try:
-        write = leader.start("add", key=bench.counter, by=1, fence=lock)
         _, next_lock = bench.elect(successor)
+        write = leader.start("add", key=bench.counter, by=1, fence=lock)
     finally:
         leader.process.send_signal(signal.SIGCONT)
     assert next_lock.result()["token"] > lock.result()["token"]

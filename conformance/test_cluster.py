@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from bench import Bench
 from dev_cluster import group_of, split
-from driver import Driver, to_change
+from driver import Call, Driver, to_entry
 from secure_cluster import url
 
 BATCH = 12
@@ -18,7 +18,8 @@ def count_through(bench: Bench, driver: Driver, event: Callable[[], None]) -> No
             key = keys[number % 2]
             adds.append((key, driver.start("add", key=key, by=1, fence=lock)))
 
-    keys, adds = [bench.config + "a", bench.config + "z"], []
+    keys = [bench.config + "a", bench.config + "z"]
+    adds: list[tuple[str, Call]] = []
     session, lock = bench.elect(driver)
     watch = driver.start("watch", prefix=bench.config)
     watch.await_live()
@@ -50,4 +51,4 @@ def test_a_group_splits(bench: Bench) -> None:
     driver.call("transact", ops=[{"op": "add", "key": key, "by": by} for key, by in zip(keys, (-18, 18), strict=True)])
     # A page ends with its group, although it is below the limit.
     rows = driver.call("scan", prefix=bench.config)["entries"]
-    assert [to_change(row).value for row in rows] == [b"0", b"36"]
+    assert [to_entry(row).value for row in rows] == [b"0", b"36"]

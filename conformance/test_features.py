@@ -3,7 +3,7 @@
 import httpx
 
 from bench import Bench
-from driver import Json, to_change
+from driver import Json, to_entry
 from harness import until
 from proxy import refusal
 from scatter_client import Op
@@ -15,8 +15,8 @@ def test_any_bytes_survive(bench: Bench) -> None:
         for value in (b"", b"\xef\xbb\xbftext", bytes(range(256))):
             key = bench.prefix + name
             version = driver.call("put", key=key, value=value)["version"]
-            assert to_change(driver.call("get", key=key)["entry"]) == bench.store.get(key) == (key, version, value)
-            assert [to_change(row) for row in driver.call("scan", prefix=key)["entries"]] == [(key, version, value)]
+            assert to_entry(driver.call("get", key=key)["entry"]) == bench.store.get(key) == (key, version, value)
+            assert [to_entry(row) for row in driver.call("scan", prefix=key)["entries"]] == [(key, version, value)]
         assert [bool(driver.call("delete", key=key).get("deleted")) for _ in range(2)] == [True, False]
         assert not driver.call("get", key=key).get("entry")
 
@@ -30,7 +30,9 @@ def test_conditional_writes(bench: Bench) -> None:
     when = [{"key": key, **test} for test in true]
     for test in false:
         for op, fields in (("put", {"value": ""}), ("delete", {}), ("add", {"by": 1})):
-            assert driver.start(op, key=key, when=[{"key": key, **test}], **fields).error("condition_failed").not_applied
+            assert (
+                driver.start(op, key=key, when=[{"key": key, **test}], **fields).error("condition_failed").not_applied
+            )
         commit = driver.start("commit", ops=[{"op": "delete", "key": key}], when=[*when, {"key": key, **test}])
         assert commit.error("condition_failed").failed == len(when)
     assert driver.call("add", key=key, by=-7, when=when)["number"] == -2
@@ -50,7 +52,7 @@ def test_ttls(bench: Bench) -> None:
 
 def test_scans_and_batch_reads(bench: Bench) -> None:
     def read(op: str, **fields: object) -> list[object]:
-        return [row and to_change(row) for row in driver.call(op, **fields).get("entries") or []]
+        return [row and to_entry(row) for row in driver.call(op, **fields).get("entries") or []]
 
     driver, keys = bench.connect(), [f"{bench.config}{number}" for number in range(5)]
     entries = [(key, bench.store.put(key, key), key.encode()) for key in keys]

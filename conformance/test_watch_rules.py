@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from itertools import takewhile
 
 from bench import Bench
-from driver import Call, to_change
+from driver import Call, to_entry
 from faults import Edit, Exchange, Gate, edit_events, forget_cursor
 from harness import until
 from proxy import refusal
@@ -157,9 +157,9 @@ def test_base64_fields_are_decoded(bench: Bench) -> None:
     entries = bench.store.snapshot(bench.config)
     watch, mirror = driver.start("watch", prefix=bench.config), driver.start("mirror", prefix=bench.config)
     watch.await_live()
-    assert sorted(watch.changes()) == sorted(entries)
+    assert sorted(watch.changes()) == sorted(map(tuple, entries))
     for op in ("scan", "snapshot"):
-        assert [to_change(row) for row in driver.call(op, prefix=bench.config)["entries"]] == entries
+        assert [to_entry(row) for row in driver.call(op, prefix=bench.config)["entries"]] == entries
     mirror.await_key(bench.config + "text", b"\xc3")
     assert mirror.states() == [state]
     watch.await_change(version := bench.store.commit([Op.delete(bench.config + "\udcfe")]).version)

@@ -63,7 +63,14 @@ class Commands:
 
     async def get(self, _: int, key: bytes) -> Json:
         reply = await self.request("GET", f"/v1/kv/{key.decode()}")
-        return {"entry": None if reply.status_code == 404 else {"key": key, "value": reply.raise_for_status().content}}
+        if reply.status_code == 404:
+            return {}
+        version = reply.raise_for_status().headers["ETag"].strip('"')
+        return {"entry": {"key": key, "version": version, "value": reply.content}}
+
+    async def put(self, _: int, key: bytes, value: bytes, when: list[Json]) -> None:
+        headers = {"If-Match": f'"{when[0]["version"]}"'}
+        (await self.request("PUT", f"/v1/kv/{key.decode()}", content=value, headers=headers)).raise_for_status()
 
     async def add(self, _: int, key: bytes, by: int, fence: int | None = None) -> Json:
         reply = await self.write({"op": "add", "key": key.decode(), "by": by}, fence)

@@ -79,7 +79,10 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(reply.content)
 
     def serve(self) -> None:
-        self.forward(self.rfile.read(int(self.headers.get("Content-Length", 0))))
+        length = int(self.headers.get("Content-Length", 0))
+        if len(body := self.rfile.read(length)) < length:
+            raise ConnectionError("the client left during its request")
+        self.forward(body)
 
     def forward(self, body: bytes) -> None:
         self.server.bodies.append(body)

@@ -145,9 +145,9 @@ class AsyncClient:
             reply = await self._transport.call("GET", f"/v1/kv?{keys}{cursor}")
             with parsing():
                 page = reply.json()
-                entries = [to_entry(row) for row in page["keys"]]
-            for entry in entries:
-                yield entry
+                rows = page["keys"]
+            for row in rows:
+                yield to_entry(row)
             if not page.get("cursor"):
                 return
             cursor = "&" + query(cursor=page["cursor"])
