@@ -1,5 +1,6 @@
 """Lost replies, refusals, and dead servers."""
 
+import pickle
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle, islice
@@ -10,12 +11,13 @@ import pytest
 from blocking import Connect
 from dev_cluster import kill_node
 from harness import TIMEOUT, Process
-from proxy import Action, Proxy, refusal
+from proxy import Action, Proxy, over_quota, refusal
 from scatter_client import (
     Client,
     If,
     RefusedError,
     SessionLostError,
+    StorageQuotaError,
     Transaction,
     UnavailableError,
     UnknownOutcomeError,
@@ -66,6 +68,16 @@ def test_doubt_outlasts_not_applied(proxied: Client, proxy: Proxy, plan: list[Ac
     with pytest.raises(error):
         proxied.transact(lambda txn: txn.put("doubt", ""))
     assert len(proxy.writes) == 2
+
+
+def test_a_quota_error_has_the_numbers(proxied: Client, proxy: Proxy) -> None:
+    proxy.plan = iter([over_quota("full/"), "lose", over_quota("full/")])
+    with pytest.raises(StorageQuotaError, match="507 storage-quota") as caught:
+        proxied.add("full/a")
+    error = pickle.loads(pickle.dumps(caught.value))
+    assert (error.prefix, error.usage, error.limit) == ("full/", (3, 40), (2, None))
+    with pytest.raises(UnknownOutcomeError):
+        proxied.add("full/a")
 
 
 def test_no_retry_follows_a_long_pause(
