@@ -47,7 +47,7 @@ class RefusedError(NotAppliedError):
 
 
 class StorageQuotaError(RefusedError):
-    """The `usage` of `prefix` is over its `limit`. Reads and deletes still work."""
+    """The `usage` of `prefix` has reached its `limit`. Reads and deletes still work."""
 
     prefix: str
     usage: Size

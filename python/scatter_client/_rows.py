@@ -26,7 +26,7 @@ class Size(NamedTuple):
 
 
 class Usage(NamedTuple):
-    """The storage that a prefix uses. `exceeded` is true if that is over the prefix's quota, `limit`."""
+    """The storage that a prefix uses. `exceeded` is true if that has reached the prefix's quota, `limit`."""
 
     keys: int
     bytes: int
