@@ -136,6 +136,12 @@ def test_a_keep_alive_avoids_a_busy_server_at_once(cluster: SecureCluster, conne
         assert len(proxy.writes) == 1
 
 
+def test_a_long_retry_after_does_not_end_a_session(proxied: Client, proxy: Proxy) -> None:
+    proxy.also_planned, proxy.plan = "PUT /v1/sessions", iter([refusal(503, "overloaded", 3600)])
+    with proxied.session(10):
+        assert len(proxy.writes) >= 2
+
+
 def test_a_wait_on_a_detour_is_short(connect: Connect, proxy: Proxy) -> None:
     proxy.plan = iter([refusal(503, "overloaded", 0)] * 2)
     client = connect([proxy.url, f"https://localhost:{proxy.server_port}"], attempt_timeout=20)

@@ -51,6 +51,8 @@ class Attempts:
 
     failures: int = 0
     refusals: int = 0
+    # The longest `Retry-After` that is obeyed.
+    max_pause: float = math.inf
     untrusted: set[Server] = field(default_factory=set)
     # The server that only this request uses, because the client's server is busy.
     detour: Server | None = None
@@ -176,7 +178,8 @@ class Transport:
                 attempts.current = None
                 if not isinstance(outcome.error, AbandonedError):
                     self.fail_over(connection, outcome, attempts)
-                cause, retry_at = f"{server}: {outcome.error}", now() + outcome.retry_after + backoff(attempts.failures)
+                pause = min(outcome.retry_after, attempts.max_pause) + backoff(attempts.failures)
+                cause, retry_at = f"{server}: {outcome.error}", now() + pause
                 if retry_at >= last_start:
                     break
                 await sleep_until(retry_at, limits.time_left)

@@ -193,7 +193,8 @@ class Session:
         sent = now()
         # Short attempts leave time to replace a server that hangs or is busy.
         limits = Limits(self._trusted_time(), self._ttl / 5, self._trusted_time)
-        reply = self._transport.call("PUT", self._path, limits=limits, attempts=Attempts(max_refusals=1))
+        attempts = Attempts(max_refusals=1, max_pause=self._ttl / 5)
+        reply = self._transport.call("PUT", self._path, limits=limits, attempts=attempts)
         # A proxy's page with the status 200 renews nothing.
         with parsing():
             int(reply.json()["ttl_ms"])
