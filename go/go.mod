@@ -1,0 +1,3 @@
+module scatter.invalid/scatter
+
+go 1.25

@@ -1,0 +1,181 @@
+package scatter
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A request is repeated until it succeeds, fails for good or runs out of time.
+type request struct {
+	method, path string
+	header       http.Header
+	body         []byte
+	isWrite      bool
+	limits
+
+	// wait makes the request a long poll. The timeout starts after it.
+	wait time.Duration
+	// No attempt starts after one of the fences is lost.
+	fences []*Lock
+	// accept selects error responses that count as replies.
+	accept func(*reply) bool
+	// decode reads the reply. If it fails, so does the attempt.
+	decode func(*reply) error
+}
+
+// limits adapt a request to its session. The zero value describes an ordinary request.
+type limits struct {
+	// attemptTimeout can only shorten that of the client.
+	attemptTimeout time.Duration
+	// A keep-alive is retried after any error except the end of its session.
+	isKeepAlive bool
+	// A cleanup runs in a task that Close waits for.
+	isCleanup bool
+}
+
+func (r *request) checkFences() error {
+	for _, lock := range r.fences {
+		if err := lock.Err(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// call runs a request. The error of a write matches ErrUnknownOutcome unless no attempt can have been applied.
+func (c *Client) call(ctx context.Context, r *request) (*reply, error) {
+	if !r.isCleanup {
+		var cancel context.CancelFunc
+		ctx, cancel = endWith(ctx, c.calls)
+		defer cancel()
+	}
+	answer, isInDoubt, err := c.retry(ctx, r)
+	if err == nil {
+		answer.followsDoubt = isInDoubt
+		return answer, nil
+	}
+	// These errors are stored under the idempotency key, so they are the outcome of all attempts. Any other refusal
+	// describes only its own attempt.
+	if kind := refusalKind(err); r.isWrite && isInDoubt && kind != "condition-failed" && kind != "add-failed" {
+		return nil, unknownOutcome(err)
+	}
+	return nil, err
+}
+
+func (c *Client) retry(ctx context.Context, r *request) (_ *reply, isInDoubt bool, _ error) {
+	started, route, lastFailure := c.startStopwatch(), c.newRoute(), ""
+	if r.isKeepAlive {
+		route.maxRefusals = 1
+	}
+	timeout := r.wait + c.timeout
+	// An attempt just before the timeout would turn a clean failure into an unknown outcome.
+	lastStart := timeout - min(time.Second, c.timeout/10)
+	for {
+		if err := contextError(ctx); err != nil {
+			if lastFailure != "" {
+				err = fmt.Errorf("%w%s", err, lastFailure)
+			}
+			return nil, isInDoubt, err
+		}
+		elapsed := started.elapsed()
+		if elapsed >= lastStart {
+			break
+		}
+		a := c.newAttempt(ctx, route.pick(), min(c.attemptTimeout, cmp.Or(r.attemptTimeout, timeout), timeout-elapsed))
+		answer, f := a.run(r, max(0, r.wait-elapsed), timeout-elapsed)
+		isInDoubt = isInDoubt || a.connections > 1
+		if f == nil {
+			return answer, isInDoubt, nil
+		}
+		isInDoubt = isInDoubt || f.mayHaveApplied
+		if f.isRetryable && ctx.Err() != nil {
+			if r.wait == 0 && a.response == nil && !f.isLocal {
+				c.servers.noteAbandoned(a, c.attemptTimeout)
+			}
+			continue
+		}
+		persists := r.isKeepAlive && refusalKind(f.err) != "session-not-found"
+		f.isRetryable = f.isRetryable || persists
+		delay, err := route.note(a, f)
+		if err != nil && !persists {
+			return nil, isInDoubt, err
+		}
+		lastFailure = fmt.Sprintf(" (%s: %v)", a.server.url, f.err)
+		if started.elapsed()+delay >= lastStart {
+			break
+		}
+		sleep(ctx, delay)
+	}
+	return nil, isInDoubt, fmt.Errorf("%w: no attempt succeeded within %v%s", ErrUnavailable, c.timeout, lastFailure)
+}
+
+// run makes the attempt and closes it. The timeout also stops a reply that keeps trickling in.
+func (a *attempt) run(r *request, wait, timeout time.Duration) (*reply, *failure) {
+	defer a.close()
+	timer := time.AfterFunc(timeout, func() { a.ctx.cancel(errors.New("the reply is too slow")) })
+	defer timer.Stop()
+	if wait > 0 {
+		// A long poll cannot tell that its server hangs, so it follows the other requests. Those do not use a detour.
+		if preferred, tenure := a.client.servers.preferred(); preferred == a.server {
+			defer context.AfterFunc(tenure, func() { a.ctx.cancel(errMoved) })()
+		} else {
+			wait = min(wait, a.patience)
+		}
+	}
+	if f := a.send(r, wait); f != nil {
+		return nil, f
+	}
+	answer, f := a.readReply()
+	if f != nil {
+		return nil, f
+	}
+	if !isSuccess(answer.status) && (r.accept == nil || !r.accept(answer)) {
+		return nil, a.refusal(answer)
+	}
+	if r.decode != nil {
+		if err := r.decode(answer); err != nil {
+			return nil, malformed(err)
+		}
+	}
+	return answer, nil
+}
+
+// newIdempotencyKey returns the header that all attempts of one write share.
+func newIdempotencyKey() http.Header {
+	return http.Header{"Idempotency-Key": {rand.Text()}}
+}
+
+// escape encodes a query parameter. In a key, the server takes "+" for a plus sign.
+func escape(text string) string {
+	return strings.ReplaceAll(url.QueryEscape(text), "+", "%20")
+}
+
+// keyPath has the key in the query, where no proxy resolves dot segments or merges slashes.
+func keyPath(key string) string { return "/v1/kv/?key=" + escape(key) }
+
+// parameter returns "&name=value", or nothing for an empty value.
+func parameter(name, value string) string {
+	if value == "" {
+		return ""
+	}
+	return "&" + name + "=" + escape(value)
+}
+
+func flag(name string, isSet bool) string {
+	if !isSet {
+		return ""
+	}
+	return parameter(name, "true")
+}
+
+func formatDuration(duration time.Duration) string {
+	return strconv.FormatInt(milliseconds(duration), 10) + "ms"
+}

@@ -1,0 +1,124 @@
+package scatter
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+)
+
+// Put stores a value of up to 4 MiB, and returns its version. It removes an earlier TTL or session of the key.
+func (c *Client) Put(ctx context.Context, key string, value []byte, options ...Option) (version uint64, err error) {
+	result, err := c.Commit(ctx, []Op{OpPut(key, value, options...)})
+	return result.Version, err
+}
+
+// Delete deletes a key if the conditions hold, and reports whether it existed.
+func (c *Client) Delete(ctx context.Context, key string, when ...Condition) (existed bool, err error) {
+	result, err := c.Commit(ctx, []Op{OpDelete(key)}, when...)
+	if err != nil {
+		return false, err
+	}
+	return result.Ops[0].Deleted, nil
+}
+
+// Add adds to a counter, and returns the sum. An absent key counts as 0.
+func (c *Client) Add(ctx context.Context, key string, amount int64, options ...Option) (sum int64, err error) {
+	result, err := c.Commit(ctx, []Op{OpAdd(key, amount, options...)})
+	if err != nil {
+		return 0, err
+	}
+	return result.Ops[0].Number, nil
+}
+
+// Result describes a commit that was applied.
+type Result struct {
+	// Version is the version of all writes, or 0 if there were none.
+	Version uint64
+	// Ops has a result for each operation.
+	Ops []OpResult
+}
+
+// OpResult is the result of one operation.
+type OpResult struct {
+	// Deleted is true if a delete found its key.
+	Deleted bool
+	// Number is the sum of an add.
+	Number int64
+}
+
+// Commit applies the operations atomically if all conditions hold. Otherwise it returns a [*ConditionError]. A commit
+// writes each key at most once, and has at most 1,000 operations, conditions and fences in total.
+func (c *Client) Commit(ctx context.Context, ops []Op, when ...Condition) (Result, error) {
+	b := batch{fences: fencesOf(ctx), when: slices.Clone(when), ops: ops}
+	for _, op := range ops {
+		b.when = append(b.when, op.when...)
+	}
+	answer, err := c.run(ctx, b)
+	if err != nil {
+		return Result{}, err
+	}
+	result := Result{Version: answer.Version}
+	for _, row := range answer.Results {
+		result.Ops = append(result.Ops, OpResult{Deleted: row.isDeleted(), Number: row.Number})
+	}
+	return result, nil
+}
+
+var errUnfenceable = errors.New("scatter: a lock cannot protect DeletePrefix; use Scan and Commit, or WithoutFences")
+
+// deletion is the progress of a prefix delete, in a reply or in an error.
+type deletion struct {
+	Deleted *int   `json:"deleted"`
+	Cursor  string `json:"cursor"`
+	Outcome string `json:"outcome"`
+}
+
+func hasDeleted(answer *reply) bool {
+	var d deletion
+	_, isProblem := parseProblem(answer.body)
+	return isProblem && json.Unmarshal(answer.body, &d) == nil && d.Deleted != nil && *d.Deleted > 0
+}
+
+// DeletePrefix deletes the keys of a prefix that contains a slash. It returns the number of keys that it is known to
+// have deleted, also with an error.
+//
+// The call is not atomic, and the timeout restarts after each reply that reports progress. [ErrUnknownOutcome] means
+// that it stopped halfway, or that a lost attempt may still delete keys. It refuses a context with a fence, because the
+// request takes no condition.
+func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted int, err error) {
+	if len(fencesOf(ctx)) > 0 {
+		return 0, errUnfenceable
+	}
+	var progress deletion
+	for isInDoubt := false; ; {
+		answer, err := c.call(ctx, &request{
+			method:  http.MethodDelete,
+			path:    "/v1/kv?prefix=" + escape(prefix) + parameter("cursor", progress.Cursor),
+			isWrite: true,
+			accept:  hasDeleted,
+			decode:  decodeJSON(&progress, func(d deletion) bool { return d.Deleted != nil }),
+		})
+		if err != nil {
+			if deleted > 0 && !errors.Is(err, ErrUnknownOutcome) {
+				err = unknownOutcome(fmt.Errorf("the prefix delete stopped after %d keys: %w", deleted, err))
+			}
+			return deleted, err
+		}
+		deleted += *progress.Deleted
+		// The request takes no idempotency key, so a successful retry does not stop an earlier attempt.
+		isInDoubt = isInDoubt || answer.followsDoubt || progress.Outcome == "unknown"
+		switch {
+		case !isSuccess(answer.status):
+			pause, cancel := endWith(ctx, c.calls)
+			sleep(pause, min(answer.retryAfter(), c.timeout))
+			cancel()
+		case isInDoubt:
+			return deleted, unknownOutcome(errors.New("the keys are deleted, but a delayed attempt may delete newer ones"))
+		default:
+			return deleted, nil
+		}
+	}
+}
