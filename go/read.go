@@ -84,7 +84,7 @@ type ScanQuery struct {
 func (c *Client) Scan(ctx context.Context, query ScanQuery) iter.Seq2[Entry, error] {
 	path := "/v1/kv?limit=" + strconv.Itoa(cmp.Or(query.PageSize, defaultPageSize)) +
 		Range{query.Prefix, query.Start, query.End}.parameters() +
-		flag("reverse", query.Reverse) + flag("keys_only", query.KeysOnly)
+		switchParameter("reverse", query.Reverse) + switchParameter("keys_only", query.KeysOnly)
 	return func(yield func(Entry, error) bool) {
 		for cursor := ""; ; {
 			page, err := c.readPage(ctx, path+parameter("cursor", cursor))

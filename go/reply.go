@@ -1,7 +1,6 @@
 package scatter
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -114,22 +113,22 @@ func (p problem) failure() *failure {
 	refused := &RefusedError{Status: p.Status, Kind: kind, Detail: p.Detail, RequestID: p.RequestID}
 	isUnknown := p.Outcome == "unknown" || (p.Outcome == "" && p.Status >= http.StatusInternalServerError)
 	return &failure{
-		err:            cmp.Or(p.quotaError(refused), error(refused)),
+		err:            p.withQuota(refused),
 		isRetryable:    p.Retryable || isUnknown,
 		mayHaveApplied: isUnknown,
 		isBackpressure: p.Status == http.StatusTooManyRequests || kind == "overloaded" || kind == "conflict",
 	}
 }
 
-// quotaError returns nil for other problems.
-func (p problem) quotaError(refused *RefusedError) error {
+// withQuota adds the fields of a storage quota to its refusal.
+func (p problem) withQuota(refused *RefusedError) error {
 	var fields struct {
 		Prefix string `json:"prefix"`
 		Usage  Usage  `json:"usage"`
 		Limit  Quota  `json:"limit"`
 	}
 	if refused.Kind != "storage-quota" || json.Unmarshal(p.body, &fields) != nil {
-		return nil
+		return refused
 	}
 	return &QuotaError{fields.Prefix, fields.Usage.Keys, fields.Usage.Bytes, fields.Limit, refused}
 }

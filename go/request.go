@@ -169,7 +169,7 @@ func parameter(name, value string) string {
 	return "&" + name + "=" + escape(value)
 }
 
-func flag(name string, isSet bool) string {
+func switchParameter(name string, isSet bool) string {
 	if !isSet {
 		return ""
 	}

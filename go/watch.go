@@ -72,7 +72,7 @@ type Change struct {
 // a retry cannot overcome. Each loop has its own connection, which closes when the loop ends.
 func (c *Client) Watch(ctx context.Context, query WatchQuery) iter.Seq2[Event, error] {
 	path := "/v1/watch?from=state" + parameter("key", query.Key) + parameter("segment", query.Segment) +
-		Range{query.Prefix, query.Start, query.End}.parameters() + flag("keys_only", query.KeysOnly)
+		Range{query.Prefix, query.Start, query.End}.parameters() + switchParameter("keys_only", query.KeysOnly)
 	return func(yield func(Event, error) bool) {
 		ctx, cancel := endWith(ctx, c.calls)
 		defer cancel()

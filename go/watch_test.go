@@ -1,0 +1,140 @@
+package scatter
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+)
+
+const watchRoute = "GET /v1/watch"
+
+func flush(w http.ResponseWriter, text string) {
+	_, _ = io.WriteString(w, text)
+	_ = http.NewResponseController(w).Flush()
+}
+
+func event(kind, id, data string) string {
+	return fmt.Sprintf("event: %s\nid: %s\ndata: %s\n\n", kind, id, data)
+}
+
+func changes(id, rows string) string { return event("changes", id, `{"changes": [`+rows+`]}`) }
+
+// stream sends the parts a second apart, and then falls silent.
+func stream(parts ...string) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		for _, part := range parts {
+			flush(w, part)
+			sleep(r.Context(), time.Second)
+		}
+		hang(w, r)
+	}
+}
+
+func TestAWatchResumesAfterItsLastCompleteEvent(t *testing.T) {
+	withFake(t, func(f *fake) {
+		long := strings.Repeat("x", 1<<20)
+		f.on(watchRoute,
+			respond(200, event("reset", "1", "{}")+strings.TrimSuffix(changes("2", `{"key": "cut"}`), "\n")),
+			stream(changes("3", `{"key_base64": "/w==", "value": "`+long+`"}`), event("future", "4", "{}")),
+			respond(200, strings.Repeat(":\n\n", maxComments)+event("live", "5", "{}")),
+			respond(200, event("closed", "3", problemJSON(401, "unauthenticated", `"retryable": false`))),
+			respond(200, strings.ReplaceAll(changes("6", `{"key": "a", "deleted": "expired"}`), "\n", "\r\n")+
+				event("closed", "6", problemJSON(403, "forbidden", `"retryable": false`))))
+		var items []string
+		for event, err := range f.client.Watch(f.Context(), WatchQuery{Prefix: "a/", After: "0"}) {
+			item := string(event.Kind) + event.ID + refusalKind(err)
+			for _, change := range event.Changes {
+				item += fmt.Sprintf(":%q:%d:%t", change.Key, len(change.Value), change.Deleted)
+			}
+			items = append(items, item)
+		}
+		f.equal(items, `[reset1 interrupted1 changes3:"\xff":1048576:false interrupted3 interrupted3 interrupted3 `+
+			`changes6:"a":0:true forbidden]`)
+		var cursors string
+		for _, r := range f.seen(watchRoute) {
+			cursors += r.header.Get("Last-Event-ID")
+		}
+		f.equal(cursors+" "+f.hosts(watchRoute), "01333 ababb")
+		f.equal(f.elapsed().Truncate(time.Second), time.Second+maxSilence)
+	})
+}
+
+func TestASlowReaderKeepsItsConnection(t *testing.T) {
+	withFake(t, func(f *fake) {
+		f.on(watchRoute, stream(event("reset", "1", "{}"), event("live", "2", "{}")))
+		for event, err := range f.client.Watch(f.Context(), WatchQuery{}) {
+			f.must(err)
+			if event.Kind == EventLive {
+				break
+			}
+			time.Sleep(time.Minute)
+		}
+		f.equal(len(f.seen(watchRoute)), 1)
+	})
+}
+
+func TestALoopMayCloseItsClient(t *testing.T) {
+	withFake(t, func(f *fake) {
+		f.on(watchRoute, stream(event("reset", "1", "{}")+event("live", "2", "{}")))
+		var errs []error
+		for _, err := range f.client.Watch(f.Context(), WatchQuery{}) {
+			errs = append(errs, err)
+			f.client.Close()
+		}
+		f.equal(errs, []error{nil, ErrClosed})
+	})
+}
+
+func TestAMirrorPublishesOnlyCompleteStates(t *testing.T) {
+	withFake(t, func(f *fake) {
+		reset, live := event("reset", "r", "{}"), event("live", "l", "{}")
+		put := func(key string) string { return changes(key, `{"key": "`+key+`", "value": ""}`) }
+		f.on(watchRoute,
+			stream(reset, put("a")),
+			stream(put("b"), live, changes("d", `{"key": "a", "deleted": "request"}`), reset, put("c"), put("d"), live))
+		mirror := f.client.Mirror("")
+		var states []map[string][]byte
+		for state, err := range mirror.States(f.Context()) {
+			f.must(err)
+			if states = append(states, state); len(states) == 3 {
+				break
+			}
+		}
+		f.equal(states, "[map[a:[] b:[]] map[b:[]] map[c:[] d:[]]]")
+		mirror.Close()
+		_, err := mirror.State(f.Context())
+		f.is(err, ErrClosed)
+	})
+}
+
+func TestAMirrorTellsWhenItIsStale(t *testing.T) {
+	withFake(t, func(f *fake) {
+		f.on(watchRoute, func(w http.ResponseWriter, r *http.Request) {
+			flush(w, event("reset", "1", "{}")+event("live", "2", "{}"))
+			for ; r.Context().Err() == nil; sleep(r.Context(), 3*time.Second) {
+				flush(w, ":\n\n")
+			}
+		}, refuse(503, "unavailable"))
+		mirror := f.client.Mirror("config/")
+		time.Sleep(maxConfirmationAge)
+		f.equal(mirror.Stale(), false)
+		time.Sleep(time.Second)
+		f.equal(mirror.Stale(), true)
+		time.Sleep(time.Minute)
+		_, err := mirror.State(f.Context())
+		f.must(err)
+
+		_, err = f.client.Mirror("other/").State(f.within(time.Minute))
+		f.is(err, context.DeadlineExceeded)
+		f.equal(strings.Contains(err.Error(), "503 unavailable"), true)
+
+		f.on(watchRoute, refuse(403, "forbidden"))
+		time.Sleep(2 * maxBackoff)
+		_, err = mirror.State(f.Context())
+		f.equal(refusalKind(err), "forbidden")
+	})
+}
