@@ -26,6 +26,7 @@ REST :=
 .PHONY: conformance bench paper python-test python-released recipes external-test consul-test deps-test
 .PHONY: test-all test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods book
+.PHONY: go-check go-test
 
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
@@ -197,6 +198,11 @@ python-test: deps ## Tests the Python clients and their guides, with lost replie
 	@python=$$(scripts/python.sh python/tests/requirements.txt); \
 	    $(WITH_PROGRAMS) exec "$$python/python" -B -m pytest -q -p no:cacheprovider python/tests $(ARGS)
 
+go-test: deps ## Installs the Go client outside the checkout, and runs the examples of its guide; ARGS goes to pytest
+	@$(BUILD) $(PROGRAMS)
+	@python=$$(scripts/python.sh python/tests/requirements.txt); \
+	    $(WITH_PROGRAMS) exec "$$python/python" -B -m pytest -q -p no:cacheprovider go/tests $(ARGS)
+
 conformance: deps ## Tests the Python, Go and JavaScript clients through a fault proxy; ARGS="-k go" selects one
 	@$(BUILD) $(PROGRAMS)
 	@python=$$(scripts/python.sh python/tests/requirements.txt); \
@@ -264,6 +270,9 @@ interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface is co
 
 lint: ## Lints Python, JavaScript, YAML and the workflow, and checks types
 	@exec scripts/lint.sh
+
+go-check: ## Lints the Go client, and runs its unit tests with the race detector; ARGS goes to go test
+	@exec scripts/go.sh $(ARGS)
 
 script-test: deps ## Tests the CI runner, the build scripts and the Compose file; ARGS goes to pytest
 	@python=$$(scripts/python.sh k8s/tests/requirements.txt); \

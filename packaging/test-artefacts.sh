@@ -21,7 +21,7 @@ check_checksums() {
     (cd "$out" && sha256sum --check --strict --quiet SHA256SUMS)
     expect "files without a checksum" "$(find "$out" -mindepth 1 -printf '%P\n' \
         | grep -v -x -F -f <(awk '{print $2}' "$out/SHA256SUMS"))" SHA256SUMS
-    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 10
+    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 11
 }
 
 check_tarball() {
@@ -110,6 +110,14 @@ check_wheel() {
     tar --extract --to-stdout --file "$out/$name.tar.gz" "$name/LICENSE" | cmp - LICENSE
 }
 
+# `make go-test` installs such an archive and runs its examples.
+check_go_module() {
+    local module=$work/go/scatter.invalid/scatter@v$tag file
+    python3 -m zipfile -e "$out/scatter-go-$tag.zip" "$work/go"
+    cmp "$module/LICENSE" LICENSE
+    for file in go/go.mod go/*.go; do cmp "$module/${file#go/}" "$file"; done
+}
+
 # run_cluster ROOT: runs in private namespaces, as an ordinary user without environment variables.
 run_cluster() {
     local root=$1 pid ctl=(env -i "$(command -v chroot)" --userspec=65532:65532 "$1" /scatter/bin/scatterctl)
@@ -157,5 +165,6 @@ check_package
 check_images
 check_chart
 check_wheel
+check_go_module
 unshare --net --mount --pid --fork --kill-child packaging/test-artefacts.sh --inside "$work/root"
 echo "artefacts test: all report $version ($commit), and the tarball runs a cluster"

@@ -90,6 +90,7 @@ pack_programs
 pack_images
 pack_chart
 pack_python
+python3 -B go/pack.py "$tag" "$work/out"
 [ "$(dist/scatterctl --version)" = "$identity" ] || fail "the commit changed during the build"
 [ $profile = debug ] || require_clean_commit
 
