@@ -3,8 +3,6 @@ package scatter
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"iter"
 	"net/http"
 	"strconv"
@@ -123,49 +121,8 @@ type page struct {
 }
 
 func (c *Client) readPage(ctx context.Context, path string) (page, error) {
-	return getJSON(ctx, c, path, func(p page) bool { return p.Keys != nil })
-}
-
-// Quota limits the storage of a prefix. A nil field sets no limit.
-type Quota struct {
-	Keys  *uint64 `json:"keys"`
-	Bytes *uint64 `json:"bytes"`
-}
-
-// Usage is the storage that a prefix takes.
-type Usage struct {
-	Prefix string `json:"prefix"`
-	Keys   uint64 `json:"keys"`
-	Bytes  uint64 `json:"bytes"`
-	// Exact is false if the counts are estimates.
-	Exact bool  `json:"exact"`
-	Limit Quota `json:"limit"`
-	// Exceeded is true if the prefix is over its quota, so that puts and adds fail with a [*QuotaError].
-	Exceeded bool `json:"exceeded"`
-}
-
-// Usage returns the usage and the quota of a prefix that contains a slash.
-func (c *Client) Usage(ctx context.Context, prefix string) (Usage, error) {
-	return getJSON(ctx, c, "/v1/usage?prefix="+escape(prefix), func(Usage) bool { return true })
-}
-
-func getJSON[T any](ctx context.Context, c *Client, path string, isComplete func(T) bool) (T, error) {
-	var result T
-	_, err := c.call(ctx, &request{method: http.MethodGet, path: path, decode: decodeJSON(&result, isComplete)})
+	var result page
+	decode := decodeJSON(&result, func(p page) bool { return p.Keys != nil })
+	_, err := c.call(ctx, &request{method: http.MethodGet, path: path, decode: decode})
 	return result, err
-}
-
-// decodeJSON returns a decoder that sets the result only if the reply is complete.
-func decodeJSON[T any](result *T, isComplete func(T) bool) func(*reply) error {
-	return func(answer *reply) error {
-		var value T
-		if err := json.Unmarshal(answer.body, &value); err != nil {
-			return err
-		}
-		if !isComplete(value) {
-			return errors.New("a field is missing")
-		}
-		*result = value
-		return nil
-	}
 }

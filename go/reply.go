@@ -2,6 +2,7 @@ package scatter
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -72,6 +73,21 @@ func (r *reply) failure() *failure {
 	return f
 }
 
+// decodeJSON returns a decoder that sets the result only if the reply is complete.
+func decodeJSON[T any](result *T, isComplete func(T) bool) func(*reply) error {
+	return func(answer *reply) error {
+		var value T
+		if err := json.Unmarshal(answer.body, &value); err != nil {
+			return err
+		}
+		if !isComplete(value) {
+			return errors.New("a field is missing")
+		}
+		*result = value
+		return nil
+	}
+}
+
 // A failure is what is known about a failed attempt.
 type failure struct {
 	err            error
@@ -118,17 +134,4 @@ func (p problem) failure() *failure {
 		mayHaveApplied: isUnknown,
 		isBackpressure: p.Status == http.StatusTooManyRequests || kind == "overloaded" || kind == "conflict",
 	}
-}
-
-// withQuota adds the fields of a storage quota to its refusal.
-func (p problem) withQuota(refused *RefusedError) error {
-	var fields struct {
-		Prefix string `json:"prefix"`
-		Usage  Usage  `json:"usage"`
-		Limit  Quota  `json:"limit"`
-	}
-	if refused.Kind != "storage-quota" || json.Unmarshal(p.body, &fields) != nil {
-		return refused
-	}
-	return &QuotaError{fields.Prefix, fields.Usage.Keys, fields.Usage.Bytes, fields.Limit, refused}
 }

@@ -206,7 +206,8 @@ func TestQuotas(t *testing.T) {
 		f.equal([]any{quota.Prefix, quota.Keys, quota.Bytes}, "[search/ 3 120]")
 		f.equal([]any{quota.Limit.Keys, *quota.Limit.Bytes}, "[<nil> 100]")
 
-		f.on("GET /v1/usage", respond(200, `{"keys": 3, "bytes": 120, "exact": true, "exceeded": true, `+limit+`}`))
+		measured := `{"keys": 3, "bytes": 120, "exact": true, "exceeded": true, ` + limit + `}`
+		f.on("GET /v1/usage", respond(200, "{}"), respond(200, measured))
 		usage, err := f.client.Usage(f.Context(), "search/")
 		f.must(err)
 		f.equal([]any{usage.Keys, usage.Bytes, usage.Exact, usage.Exceeded, *usage.Limit.Bytes}, "[3 120 true true 100]")

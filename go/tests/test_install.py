@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from dev_cluster import free_offset, run_script
+from dev_cluster import free_offset
 from harness import PROGRAMS, TOP, Process, until
 from secure_cluster import SecureCluster
 
@@ -67,7 +67,7 @@ def project(tmp_path: Path) -> Project:
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureCluster]:
     with SecureCluster(tmp_path_factory.mktemp("cluster"), free_offset()) as cluster:
-        run_script(cluster, "run.sh", SECURE="1").expect("Scatter is ready")
+        cluster.launch()
         yield cluster
 
 
@@ -88,8 +88,9 @@ def test_a_module_proxy_can_serve_the_archive(project: Project, tmp_path: Path) 
     shutil.move(project.pack(), versions / f"v{VERSION}.zip")
     shutil.copy(TOP / "go/go.mod", versions / f"v{VERSION}.mod")
     (versions / f"v{VERSION}.info").write_text(f'{{"Version": "v{VERSION}"}}')
-    project.run(f"go mod edit -require {MODULE}@v{VERSION}; go mod tidy", GOPROXY=(tmp_path / "proxy").as_uri())
-    assert project.run("go list -m all").splitlines() == ["application", f"{MODULE} v{VERSION}"]
+    script = f"go mod edit -require {MODULE}@v{VERSION}; go mod tidy; go list -m all"
+    modules = project.run(script, GOPROXY=(tmp_path / "proxy").as_uri())
+    assert modules.splitlines() == ["application", f"{MODULE} v{VERSION}"]
 
 
 def test_a_clone_can_be_installed(project: Project, tmp_path: Path) -> None:
