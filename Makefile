@@ -26,7 +26,7 @@ REST :=
 .PHONY: conformance bench paper python-test python-released recipes external-test consul-test deps-test
 .PHONY: test-all test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods book
-.PHONY: go-check go-test
+.PHONY: go-check go-test javascript-check javascript-test
 
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
@@ -203,6 +203,12 @@ go-test: deps ## Installs the Go client outside the checkout, and runs the examp
 	@python=$$(scripts/python.sh python/tests/requirements.txt); \
 	    $(WITH_PROGRAMS) exec "$$python/python" -B -m pytest -q -p no:cacheprovider go/tests $(ARGS)
 
+javascript-test: deps ## Installs the JavaScript client outside the checkout, and runs its guide in Node.js and Chromium
+	@$(BUILD) $(PROGRAMS)
+	@node=$$(scripts/tools.sh node); npm=$$(scripts/tools.sh npm); chromium=$$(scripts/tools.sh chromium); \
+	    NPM=$$npm CHROMIUM=$$chromium $(WITH_PROGRAMS) \
+	    exec "$$node" --test-reporter=spec javascript/test/cluster/main.js
+
 conformance: deps ## Tests the Python, Go and JavaScript clients through a fault proxy; ARGS="-k go" selects one
 	@$(BUILD) $(PROGRAMS)
 	@python=$$(scripts/python.sh python/tests/requirements.txt); \
@@ -273,6 +279,9 @@ lint: ## Lints Python, JavaScript, YAML and the workflow, and checks types
 
 go-check: ## Lints the Go client, and runs its unit tests with the race detector; ARGS goes to go test
 	@exec scripts/go.sh $(ARGS)
+
+javascript-check: ## Lints, type-checks and unit-tests the JavaScript client; ARGS=--write formats and generates types/
+	@exec javascript/check.sh $(ARGS)
 
 script-test: deps ## Tests the CI runner, the build scripts and the Compose file; ARGS goes to pytest
 	@python=$$(scripts/python.sh k8s/tests/requirements.txt); \

@@ -21,7 +21,7 @@ check_checksums() {
     (cd "$out" && sha256sum --check --strict --quiet SHA256SUMS)
     expect "files without a checksum" "$(find "$out" -mindepth 1 -printf '%P\n' \
         | grep -v -x -F -f <(awk '{print $2}' "$out/SHA256SUMS"))" SHA256SUMS
-    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 11
+    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 12
 }
 
 check_tarball() {
@@ -118,6 +118,16 @@ check_go_module() {
     for file in go/go.mod go/*.go; do cmp "$module/${file#go/}" "$file"; done
 }
 
+# `make javascript-test` installs such a package and runs its guide.
+check_npm_package() {
+    local name package=$work/npm/package
+    mkdir "$work/npm"
+    tar --extract --file "$out/scatter-client-$tag.tgz" --directory "$work/npm"
+    cmp "$package/LICENSE" LICENSE
+    grep -q -F "\"version\": \"$tag\"" "$package/package.json" || fail "the npm package lacks the version $tag"
+    for name in src types; do diff --recursive --brief "$package/$name" "javascript/$name"; done
+}
+
 # run_cluster ROOT: runs in private namespaces, as an ordinary user without environment variables.
 run_cluster() {
     local root=$1 pid ctl=(env -i "$(command -v chroot)" --userspec=65532:65532 "$1" /scatter/bin/scatterctl)
@@ -166,5 +176,6 @@ check_images
 check_chart
 check_wheel
 check_go_module
+check_npm_package
 unshare --net --mount --pid --fork --kill-child packaging/test-artefacts.sh --inside "$work/root"
 echo "artefacts test: all report $version ($commit), and the tarball runs a cluster"

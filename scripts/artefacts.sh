@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the artefacts of a release and their SHA256SUMS: a tarball of the programs and the manual, the Debian package,
-# the images, the Helm chart and the Python wheel and sdist. Needs root, for the images.
+# the images, the Helm chart, and the packages of the Python, Go and JavaScript clients. Needs root, for the images.
 #
 #   scripts/artefacts.sh            compiles an unmodified commit and replaces dist/release; same as `make dist`
 #   scripts/artefacts.sh --debug    takes the debug build of any tree, or SCATTER_PROGRAMS, and replaces dist/debug;
@@ -61,6 +61,16 @@ pack_python() {
     "$python/twine" check --strict "$work/out"/scatter_client-*
 }
 
+pack_javascript() {
+    local node npm
+    node=$(scripts/tools.sh node)
+    npm=$(scripts/tools.sh npm)
+    cp -r javascript "$work/javascript"
+    sed -i "s/^  \"version\": .*/  \"version\": \"$tag\",/" "$work/javascript/package.json"
+    PATH=${node%/*}:$PATH "$npm" pack --offline --no-update-notifier --loglevel=error --cache "$work/npm" \
+        --pack-destination "$work/out" "$work/javascript" >/dev/null
+}
+
 case $* in
     "") profile=release mark=; require_clean_commit ;;
     --debug) profile=debug mark=-debug ;;
@@ -90,6 +100,7 @@ pack_programs
 pack_images
 pack_chart
 pack_python
+pack_javascript
 python3 -B go/pack.py "$tag" "$work/out"
 [ "$(dist/scatterctl --version)" = "$identity" ] || fail "the commit changed during the build"
 [ $profile = debug ] || require_clean_commit

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Lints and type-checks every file that git does not ignore: ruff and mypy for Python, Biome and tsc for JavaScript,
 # yamllint for k8s/, actionlint for the workflows. Mypy, Biome and tsc skip the older files in
-# scripts/lint/exempt.txt.
+# scripts/lint/exempt.txt. javascript/check.sh checks the JavaScript client, with stricter settings.
 #
 #   scripts/lint.sh [python | javascript | yaml]...    (default: all)
 set -euo pipefail
@@ -46,7 +46,7 @@ install_javascript_tools() {
 # The scripts of the admin page share one global scope. Therefore tsc reads a whole directory, with exempt files marked
 # in a copy, and Biome, which sees one file at a time, does not look for unused variables there.
 lint_javascript() {
-    local new file folder sources patterns=('*.js' '*.mjs' '*.cjs')
+    local new file folder sources patterns=('*.js' '*.mjs' '*.cjs' ':(exclude)javascript')
     mapfile -t new < <(new_files "${patterns[@]}")
     [ ${#new[@]} != 0 ] || return 0
     install_javascript_tools

@@ -234,6 +234,9 @@ find_node() {
     fi
 }
 
+# The program needs `node` on the PATH.
+find_npm() { on_path npm || javascript npm; }
+
 # golang PROGRAM: a program from one environment with Go and golangci-lint. The PATH is not searched.
 golang() (
     go=1.26.3 linter=2.12.2
