@@ -72,7 +72,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureCluster]
 
 
 def test_the_guide_shows_the_examples() -> None:
-    assert ELECTION == (TOP / "go/examples/elect/main.go").read_text()
+    assert (TOP / "go/examples/elect/main.go").read_text() == ELECTION
     assert (TOP / "go/LICENSE").read_text() == (TOP / "LICENSE").read_text()
     examples = re.sub("^\t", "", (TOP / "go/example_test.go").read_text(), flags=re.MULTILINE)
     assert EXCERPTS and [code for code in EXCERPTS if code not in examples] == []
