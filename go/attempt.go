@@ -9,11 +9,15 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptrace"
+	"strings"
 	"time"
 )
 
-// A snapshot has up to 32 MiB, and JSON can escape each byte with six.
-const maxReplyBytes = 256 << 20
+const (
+	// A snapshot has up to 32 MiB, and JSON can escape each byte with six.
+	maxReplyBytes = 256 << 20
+	hiddenToken   = "[token]"
+)
 
 var errSilent = errors.New("the server is silent")
 
@@ -80,6 +84,13 @@ func (a *attempt) send(r *request, wait time.Duration) *failure {
 
 func (a *attempt) build(r *request, wait time.Duration) (*http.Request, error) {
 	ctx := httptrace.WithClientTrace(a.ctx, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+		if a.connections == 0 && a.started.elapsed() > a.patience {
+			// The watchdog has missed a pause, during which the servers may have forgotten the idempotency key. Only
+			// closing the connection keeps net/http from writing the request.
+			a.ctx.cancel(errSilent)
+			_ = info.Conn.Close()
+			return
+		}
 		a.connections++
 		a.address = info.Conn.RemoteAddr().String()
 		a.watchdog.Reset(wait + a.patience)
@@ -133,6 +144,11 @@ func (a *attempt) transportFailure(err error) *failure {
 
 // refusal interprets an error response. A refused token deserves a retry if it has been replaced meanwhile.
 func (a *attempt) refusal(r *reply) *failure {
+	if _, isProblem := parseProblem(r.body); !isProblem && a.token != "" {
+		// A proxy may repeat the token, and the error shows its response.
+		r.body = bytes.ReplaceAll(r.body, []byte(a.token), []byte(hiddenToken))
+		r.header.Set("Location", strings.ReplaceAll(r.header.Get("Location"), a.token, hiddenToken))
+	}
 	f := r.failure()
 	if r.status == http.StatusUnauthorized {
 		a.watchdog.Reset(a.patience)

@@ -89,6 +89,27 @@ func TestTheDialerPrefersAddressesThatHaveNotFailed(t *testing.T) {
 	}
 }
 
+// A keep-alive can give up before the dialer does, and the client then cancels the dial.
+func TestTheDialerAvoidsAnAddressThatOutlastedItsCaller(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var tried []string
+	d := newDialer(time.Hour)
+	d.lookUp = func(context.Context, string) ([]string, error) { return []string{"silent", "x"}, nil }
+	d.connect = func(_ context.Context, _, address string) (net.Conn, error) {
+		if tried = append(tried, address); address == "silent:1" {
+			cancel()
+			return nil, context.Canceled
+		}
+		return new(net.TCPConn), nil
+	}
+	_, _ = d.dial(ctx, "tcp", "name:1")
+	_, _ = d.dial(t.Context(), "tcp", "name:1")
+	if want := []string{"silent:1", "x:1"}; !slices.Equal(tried, want) {
+		t.Errorf("tried %v, want %v", tried, want)
+	}
+}
+
 func newTLSServer(t *testing.T, handler http.Handler) *httptest.Server {
 	t.Helper()
 	server := httptest.NewUnstartedServer(handler)

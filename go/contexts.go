@@ -72,6 +72,10 @@ func contextError(ctx context.Context) error {
 		return nil
 	}
 	cause := context.Cause(ctx)
+	if isOutcome(cause) {
+		// An errgroup ends its context with the error of another call, which says nothing about this one.
+		return fmt.Errorf("%w: %s", err, cause.Error())
+	}
 	if errors.Is(cause, err) || isLoss(cause) || errors.Is(cause, ErrClosed) {
 		return cause
 	}

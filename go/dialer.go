@@ -39,10 +39,14 @@ func (d *dialer) dial(ctx context.Context, network, hostAndPort string) (net.Con
 		var connection net.Conn
 		connection, err = d.connect(share, network, address)
 		cancel()
-		if err == nil || ctx.Err() != nil {
-			return connection, err
+		if err == nil {
+			return connection, nil
 		}
+		// A cancelled dial counts too, or attempts that are shorter than the share would never reach the next address.
 		d.avoid(address)
+		if ctx.Err() != nil {
+			break
+		}
 	}
 	return nil, err
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // Test for these errors with [errors.Is].
@@ -93,6 +94,13 @@ func refusalKind(err error) string {
 
 func isLoss(err error) bool {
 	return errors.Is(err, ErrSessionLost) || errors.Is(err, ErrLockLost)
+}
+
+// isOutcome reports whether an error tells what has become of one call.
+func isOutcome(err error) bool {
+	outcomes := []error{ErrUnknownOutcome, ErrUnavailable, ErrNotFound, ErrConditionFailed, ErrConflict, ErrLockTaken}
+	return errors.As(err, new(*RefusedError)) ||
+		slices.ContainsFunc(outcomes, func(outcome error) bool { return errors.Is(err, outcome) })
 }
 
 // unknownOutcome keeps only the text of a cause that would suggest that nothing was written.

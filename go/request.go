@@ -108,6 +108,10 @@ func (c *Client) retry(ctx context.Context, r *request) (_ *reply, isInDoubt boo
 		if err != nil && !persists {
 			return nil, isInDoubt, err
 		}
+		if r.isKeepAlive {
+			// The session cannot wait for a long Retry-After, and the next server may be ready.
+			delay = min(delay, r.attemptTimeout)
+		}
 		lastFailure = fmt.Sprintf(" (%s: %v)", a.server.url, f.err)
 		if started.elapsed()+delay >= lastStart {
 			break

@@ -125,6 +125,34 @@ func TestNoRetryFollowsALongSuspension(t *testing.T) {
 	})
 }
 
+func TestNoRetryLeavesAfterASuspensionDuringItsPreparation(t *testing.T) {
+	withFake(t, func(f *fake) {
+		var attempts atomic.Int32
+		f.client.token = func(context.Context) (string, error) {
+			if attempts.Add(1) == 2 {
+				f.suspension.Add(int64(time.Hour))
+			}
+			return "", nil
+		}
+		f.on(txnRoute, drop, succeed("{}"))
+		_, err := f.client.Add(f.Context(), "key", 1)
+		f.equal(len(f.seen(txnRoute)), 1)
+		f.is(err, ErrUnknownOutcome)
+	})
+}
+
+func TestAnErrorOmitsATokenThatAProxyRepeats(t *testing.T) {
+	withFake(t, func(f *fake) {
+		token := strings.Repeat("secret", maxDetailBytes)
+		f.client.token = func(context.Context) (string, error) { return token, nil }
+		f.on(txnRoute, respond(401, "invalid: "+token), respond(302, "", "Location", "/login?old="+token))
+		for _, want := range []string{"invalid: [token]", "/login?old=[token]"} {
+			_, err := f.client.Put(f.Context(), "key", nil)
+			f.equal(err != nil && strings.HasSuffix(err.Error(), want), true)
+		}
+	})
+}
+
 func TestRedirectsAreNotFollowed(t *testing.T) {
 	withFake(t, func(f *fake) {
 		f.on(txnRoute, respond(307, "", "Location", "http://b/v1/txn"))

@@ -198,11 +198,14 @@ func (s *Session) startDeletion() *task {
 	loss, timeLeft, limits := s.Err(), max(minCleanupTime, s.trustLeft()), s.cleanupLimits()
 	_ = s.giveUp("it is closed")
 	return s.client.spawn(func() error {
-		ctx, cancel := context.WithTimeoutCause(s.client.cleanups, timeLeft, ErrUnavailable)
+		ctx, cancel := context.WithTimeout(s.client.cleanups, timeLeft)
 		defer cancel()
 		_, err := s.client.call(ctx, &request{method: http.MethodDelete, path: s.path(), limits: limits})
 		if loss != nil || refusalKind(err) == "session-not-found" {
 			return loss
+		}
+		if errors.Is(err, context.DeadlineExceeded) {
+			return fmt.Errorf("%w: the session will expire: %s", ErrUnavailable, err.Error())
 		}
 		return err
 	})

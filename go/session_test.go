@@ -84,6 +84,24 @@ func TestOnlyScattersOwn404EndsASession(t *testing.T) {
 	})
 }
 
+func TestOneServersRetryAfterDoesNotCostTheSession(t *testing.T) {
+	withFake(t, func(f *fake) {
+		session := f.session()
+		f.on("a "+keepAliveRoute, respond(503, "maintenance", "Retry-After", "20"))
+		time.Sleep(time.Minute)
+		f.must(session.Err())
+	})
+}
+
+func TestADeletionEndsWithTheTrust(t *testing.T) {
+	withFake(t, func(f *fake) {
+		session := f.session()
+		f.on(endRoute, hang)
+		f.is(session.Close(f.Context()), ErrUnavailable)
+		f.equal(f.elapsed(), 27*time.Second)
+	})
+}
+
 func TestASuspensionEndsTheTrust(t *testing.T) {
 	withFake(t, func(f *fake) {
 		_, ctx := f.lock()

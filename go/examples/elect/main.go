@@ -19,10 +19,11 @@ func main() {
 	defer client.Close()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	config := client.Mirror("config/")
 
 	lead := func(ctx context.Context, lock *scatter.Lock) error { // This ctx ends with the lock, and fences writes.
 		log.Print("leading with token ", lock.Token())
+		config := client.Mirror("config/") // A new mirror is never behind the previous leader.
+		defer config.Close()
 		for settings, err := range config.States(ctx) {
 			if err != nil {
 				return err
