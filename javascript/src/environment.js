@@ -1,0 +1,62 @@
+// The addresses of servers and the token, with their defaults from the environment.
+
+/** @typedef {() => string | Promise<string>} TokenSource */
+
+// A variable keeps bundlers for browsers from resolving this module.
+const FILE_SYSTEM = "node:fs";
+
+/**
+ * @param {string} name
+ * @returns {string | undefined}
+ */
+function variable(name) {
+  return Reflect.get(globalThis, "process")?.env?.[name];
+}
+
+/** Reads the token file each time, because its token can be rotated. */
+async function defaultToken() {
+  const file = variable("SCATTER_TOKEN_FILE");
+  if (!file) return variable("SCATTER_TOKEN") ?? "";
+  const { readFileSync } = await import(/* webpackIgnore: true */ /* @vite-ignore */ FILE_SYSTEM);
+  // An asynchronous read would queue in a thread pool that the application can fill, and would delay keep-alives.
+  const token = readFileSync(file, "utf8").trim();
+  if (!token) throw new Error(`the token file ${file} is empty; write a token to it, or unset SCATTER_TOKEN_FILE`);
+  return token;
+}
+
+/**
+ * Returns a function that gets and validates the current token.
+ * @param {string | TokenSource} source
+ * @returns {() => Promise<string>}
+ */
+export function tokenSource(source = defaultToken) {
+  return async () => {
+    const token = typeof source === "function" ? await source() : source;
+    // The error of `fetch` for an invalid header would contain the token.
+    if (typeof token === "string" && /^[ -~]*$/.test(token.trim())) return token.trim();
+    throw new TypeError("the token must be a string with one line of ASCII");
+  };
+}
+
+/**
+ * Returns the base URLs of the servers, without a final slash.
+ * @param {string | readonly string[] | undefined} servers
+ */
+export function parseServers(servers) {
+  const page = globalThis.location?.origin;
+  const given = servers ?? (variable("SCATTER_GATEWAY") || (page?.startsWith("http") ? page : "http://127.0.0.1:8080"));
+  const urls = typeof given === "string" ? given.split(",") : Array.from(given, String);
+  if (urls.length === 0) throw new TypeError("the list of servers is empty");
+  return [...new Set(urls.map((url) => parseServer(url.trim())))];
+}
+
+/** @param {string} text */
+function parseServer(text) {
+  // Errors show the URL.
+  if (text.includes("@")) throw new TypeError("a server URL must not contain credentials; use `token`");
+  const absolute = text.includes("://") ? text : `http://${text}`;
+  if (/^https?:\/\/[^/?#][^?#]*$/i.test(absolute) && URL.canParse(absolute)) {
+    return new URL(absolute).href.replace(/\/+$/, "");
+  }
+  throw new TypeError(`${JSON.stringify(text)} is not a server URL such as http://127.0.0.1:8080`);
+}

@@ -1,0 +1,205 @@
+// Sends requests with retries, and decides whether a failed write may have been applied.
+
+import { backoff, now } from "./clock.js";
+import { isRefusal, messageOf, NotAppliedError, UnavailableError, UnknownOutcomeError } from "./errors.js";
+import { Exchange } from "./exchange.js";
+import { Failure } from "./failure.js";
+import { Semaphore } from "./semaphore.js";
+import { Attempts, Servers } from "./servers.js";
+import { Scope, sleep } from "./signals.js";
+
+/** @import { Bytes } from "./bytes.js" */
+/** @import { Fetch, Reply } from "./exchange.js" */
+
+/**
+ * @typedef {object} Limits
+ * @property {readonly AbortSignal[]} signals Any of them ends the request.
+ * @property {number} [timeoutMs] Replaces the client's timeout.
+ * @property {number} [attemptTimeoutMs] Shortens the client's timeout for an attempt.
+ * @property {number} [waitUntil] The end of a long poll. The timeout starts then.
+ * @property {boolean} [isUrgent] A session needs the request, so it never queues, and can outlast the client's closing.
+ */
+
+/**
+ * @template T
+ * @typedef {object} Request
+ * @property {string} method
+ * @property {string} path
+ * @property {(reply: Reply) => T} decode Converts an accepted reply. If it throws, the attempt has failed.
+ * @property {(reply: Reply) => boolean} [accept] The default accepts every 2xx status.
+ * @property {string | Bytes} [body]
+ * @property {Record<string, string>} [headers]
+ * @property {boolean} [isWrite]
+ * @property {boolean} [isKeepAlive] Only the end of the session stops the retries.
+ */
+
+// The server gets this share of an attempt's time, so that its verdict arrives before the client hangs up.
+const SERVER_SHARE = 0.9;
+// Further requests queue, because `fetch` would open a connection for each.
+const MAX_REQUESTS_IN_FLIGHT = 128;
+// These errors are stored under the idempotency key, so they are the outcome of all attempts.
+const RECORDED_ERRORS = ["condition-failed", "add-failed"];
+
+/** Returns the header that identifies one write. Pages that are served over plain HTTP lack `crypto.randomUUID`. */
+export function idempotencyKey() {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  return { "Idempotency-Key": Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("") };
+}
+
+/** @param {{status: number}} reply */
+export function isSuccess({ status }) {
+  return status >= 200 && status < 300;
+}
+
+/**
+ * @param {string} token
+ * @returns {Record<string, string>}
+ */
+export function authorization(token) {
+  return token ? { Authorization: `Bearer ${token}` } : {};
+}
+
+/** @param {number} attemptTimeoutMs */
+export function requestTimeout(attemptTimeoutMs) {
+  return { "Request-Timeout": `${Math.ceil(attemptTimeoutMs * SERVER_SHARE)}ms` };
+}
+
+export class Transport {
+  #closing = new AbortController();
+  #inFlight = new Semaphore(MAX_REQUESTS_IN_FLIGHT);
+  /**
+   * The sessions that closing the client must end.
+   * @type {Set<{end(): Promise<void>}>}
+   */
+  sessions = new Set();
+
+  /**
+   * @param {object} settings
+   * @param {readonly string[]} settings.urls
+   * @param {() => Promise<string>} settings.token
+   * @param {Fetch} settings.fetch
+   * @param {number} settings.timeoutMs
+   * @param {number} settings.attemptTimeoutMs
+   */
+  constructor({ urls, token, fetch, timeoutMs, attemptTimeoutMs }) {
+    this.servers = new Servers(urls);
+    this.token = token;
+    this.fetch = fetch;
+    this.timeoutMs = timeoutMs;
+    this.attemptTimeoutMs = attemptTimeoutMs;
+  }
+
+  /** Aborts when the client is closed. */
+  get closed() {
+    return this.#closing.signal;
+  }
+
+  async close() {
+    this.#closing.abort(new NotAppliedError("the client is closed"));
+    await Promise.all(Array.from(this.sessions, (session) => session.end()));
+  }
+
+  /**
+   * Repeats a request until it gets a reply that it accepts.
+   * @template T
+   * @param {Request<T>} request
+   * @param {Limits} limits
+   * @returns {Promise<T>}
+   */
+  async call(request, limits, attempts = new Attempts()) {
+    const { timeoutMs = this.timeoutMs, waitUntil = -Infinity, isUrgent } = limits;
+    const signals = isUrgent ? limits.signals : [...limits.signals, this.closed];
+    const attemptTimeoutMs = Math.min(this.attemptTimeoutMs, limits.attemptTimeoutMs ?? Infinity);
+    const deadline = Math.max(now(), waitUntil) + timeoutMs;
+    // An attempt just before the deadline would turn a clean failure into an unknown outcome.
+    const lastStart = deadline - Math.min(1000, timeoutMs / 10);
+    const unavailable = () => {
+      const { message = "none could start", cause } = attempts.lastError ?? {};
+      return new UnavailableError(`no attempt succeeded within ${Math.round(timeoutMs)} ms (${message})`, { cause });
+    };
+    // This scope ends the waits between attempts, but not an attempt that has started.
+    const waiting = new Scope(signals);
+    waiting.abortAt(lastStart, unavailable);
+
+    const attempt = async () => {
+      const token = await waiting.race(this.token());
+      // The process may have been paused, so the clock is read right before the request leaves.
+      waiting.check();
+      if (now() >= lastStart) throw unavailable();
+      const server = attempts.detour ?? this.servers.current;
+      const outcome = await this.#attempt(request, server, token, { signals, attemptTimeoutMs, waitUntil, deadline });
+      return { server, token, outcome };
+    };
+
+    try {
+      for (;;) {
+        const { server, token, outcome } = await (isUrgent ? attempt() : this.#inFlight.run(waiting.signal, attempt));
+        if (!(outcome instanceof Failure)) return outcome;
+        // A later "not applied" describes only its own attempt, so it never clears the doubt.
+        if (request.isWrite && outcome.mayHaveApplied) attempts.isInDoubt = true;
+        if (request.isKeepAlive) {
+          outcome.isRetryable = !isRefusal(outcome.error, "session-not-found");
+          outcome.retryAfterMs = Math.min(outcome.retryAfterMs, attemptTimeoutMs);
+        }
+        outcome.isRetryable ||= await this.isRotated(outcome, token, waiting);
+        // A cancelled attempt says nothing about its server.
+        if (outcome.isRetryable) for (const signal of signals) if (signal.aborted) throw signal.reason;
+        this.servers.failOver(server, outcome, attempts);
+        const pause = outcome.retryAfterMs + backoff(attempts.failures);
+        if (now() + pause >= lastStart) throw unavailable();
+        await sleep(pause, [waiting.signal]);
+      }
+    } catch (error) {
+      if (!attempts.isInDoubt || isRefusal(error, ...RECORDED_ERRORS)) throw error;
+      throw new UnknownOutcomeError(`the write may have been applied: ${messageOf(error)}`, { cause: error });
+    } finally {
+      waiting.close();
+    }
+  }
+
+  /**
+   * Returns whether a server has refused a token that has been replaced since.
+   * @param {Failure} failure
+   * @param {string} token
+   * @param {Scope} scope
+   */
+  async isRotated(failure, token, scope) {
+    return isRefusal(failure.error, "unauthenticated") && (await scope.race(this.token())) !== token;
+  }
+
+  /**
+   * @template T
+   * @param {Request<T>} request
+   * @param {string} server
+   * @param {string} token
+   * @param {{signals: readonly AbortSignal[], attemptTimeoutMs: number, waitUntil: number, deadline: number}} limits
+   * @returns {Promise<T | Failure>}
+   */
+  async #attempt(request, server, token, { signals, attemptTimeoutMs, waitUntil, deadline }) {
+    const { method, path, body = null, accept = isSuccess } = request;
+    const timeoutMs = Math.max(1, Math.min(attemptTimeoutMs, deadline - now()));
+    // A long poll cannot tell that its server hangs. It follows the other requests, or is short if they go elsewhere.
+    const isAtCurrent = server === this.servers.current;
+    const waitMs = Math.ceil(Math.max(0, Math.min(waitUntil - now(), isAtCurrent ? Infinity : timeoutMs)));
+    const exchange = new Exchange(waitMs && isAtCurrent ? [...signals, this.servers.departure] : signals);
+    // `Request-Timeout` would have to include the wait, which can exceed the server's maximum timeout.
+    const headers = { ...request.headers, ...authorization(token), ...(waitMs ? {} : requestTimeout(timeoutMs)) };
+    const url = server + path + (waitMs ? `&wait=${waitMs}ms` : "");
+    let reply;
+    try {
+      const response = await exchange.send(this.fetch, url, { method, headers, body }, waitMs + timeoutMs);
+      reply = await exchange.reply(response, timeoutMs, deadline);
+    } catch (error) {
+      // The reason of a signal can be any value, even another request's connection error.
+      const isCancelled = signals.some((signal) => signal.aborted);
+      return isCancelled ? new Failure(new Error("the attempt was cancelled")) : Failure.ofException(error);
+    } finally {
+      exchange.close();
+    }
+    try {
+      return accept(reply) ? request.decode(reply) : Failure.ofReply(reply);
+    } catch (cause) {
+      return new Failure(new Error("the reply is incomplete or not from Scatter", { cause }));
+    }
+  }
+}

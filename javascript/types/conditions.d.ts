@@ -1,0 +1,18 @@
+export class Conditions {
+    /**
+     * @param {readonly If[]} fences The fences that the call has without `when`.
+     * @param {readonly If[]} when
+     */
+    constructor(fences: readonly If[], when?: readonly If[]);
+    all: If[];
+    /** The call ends as soon as one of its locks may be lost. */
+    signals: AbortSignal[];
+    /**
+     * Returns the error for a false condition. If that is a fence, its lock learns of the loss.
+     * @param {number} index The position in `all`.
+     */
+    failure(index: number): import("./errors.js").LockLostError | ConditionFailedError;
+    #private;
+}
+import { If } from "./steps.js";
+import { ConditionFailedError } from "./errors.js";
