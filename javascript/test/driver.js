@@ -2,7 +2,6 @@
 
 import { Buffer } from "node:buffer";
 import { readFileSync } from "node:fs";
-import process from "node:process";
 import { createInterface } from "node:readline";
 import * as scatter from "../src/index.js";
 
@@ -67,7 +66,7 @@ const store = ({ fence }) => (fence === undefined ? client : objects.get(fence))
 /** @param {Command} command */
 const guards = ({ when, signal }) => ({ when: when?.map(toCondition), signal });
 
-/** @type {Record<string, (command: Command) => Promise<object | undefined>>} */
+/** @type {Record<string, (command: Command) => Promise<unknown>>} */
 const commands = {
   async connect({ servers, token_file, timeout_ms: timeoutMs, attempt_timeout_ms: attemptTimeoutMs }) {
     client = new Client({ servers, token: () => readFileSync(token_file, "utf8"), timeoutMs, attemptTimeoutMs });

@@ -3,7 +3,7 @@ export class Client extends Store {
     /** @param {ClientOptions} options */
     constructor(options?: ClientOptions);
     /**
-     * Cancels all calls, closes the watches and ends the sessions. A client without watches and sessions needs no closing.
+     * Cancels all calls, closes the watches and ends the sessions. A client that has neither needs no closing.
      * @returns {Promise<void>}
      */
     close(): Promise<void>;
@@ -53,7 +53,7 @@ export class Client extends Store {
         segment: string;
     }, options?: WatchOptions<KeysOnly> & MirrorOptions): Watch<WatchEvent<Listed<KeysOnly>>>;
     /**
-     * Yields a new map of all keys, without the prefix: at first and after each change. It never yields a partial listing.
+     * Yields a new map of all keys, without the prefix: at first and after each change. No map is a partial listing.
      * @param {Data} prefix
      * @param {MirrorOptions} options
      * @returns {Watch<Map<string, Entry>>}

@@ -1,4 +1,4 @@
-"""Generates a Python client from a gateway's /openapi.json and tests it, other libraries and the examples."""
+"""Generates a Python client from a gateway's /openapi.json and tests it, other libraries and the Rust example."""
 
 import importlib
 import io
@@ -9,7 +9,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from examples import check_examples
+from examples import check_example
 from streams import check_streams
 
 ROOT = Path(__file__).parents[3]
@@ -67,11 +67,11 @@ def main(scatterctl: str):
                 generate(gateway, Path(directory))
                 exercise(gateway)
                 check_streams(Path(scatterctl).absolute().parent, offset)
-                check_examples(Path(scatterctl).absolute().parent, offset, Path(directory))
+                check_example(Path(scatterctl).absolute().parent, offset)
             finally:
                 cluster.send_signal(signal.SIGINT)
                 cluster.communicate()
-    print("openapi: the generated client works, other libraries read the streams, and the examples match their page")
+    print("openapi: the generated client works, other libraries read the streams, and the example matches its page")
 
 
 if __name__ == "__main__":

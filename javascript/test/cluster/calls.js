@@ -1,0 +1,85 @@
+// Tests the calls that the fault suite in conformance/ does not make.
+
+import assert from "node:assert/strict";
+import { Client, If, LockTakenError, toBytes } from "../../src/index.js";
+import { TIMEOUT_MS, until } from "./programs.js";
+
+/**
+ * @param {import("node:test").TestContext} context
+ * @param {string} gateway
+ */
+export async function testCalls(context, gateway) {
+  const client = new Client({ servers: gateway, token: "", timeoutMs: TIMEOUT_MS });
+  const ttlMs = 600_000;
+
+  await context.test("reads show metadata, TTLs and sessions, and a put can keep them", async () => {
+    const [session, meta] = [await client.session({ ttlMs }), "a b+%\udcff"];
+    const version = await client.put("meta/bound", "1", { meta, session, onEnd: 5000 });
+    await client.put("meta/bound", "22", { meta, session: "retain", when: [If.version("meta/bound", version)] });
+    await client.put("meta/timed", "", { ttlMs, when: [If.meta("meta/bound", meta)] });
+    const [bound, timed] = await client.getMany(["meta/bound", "meta/timed"]);
+    assert.ok(bound && timed?.ttlMs && timed.ttlMs <= ttlMs + 1000 && timed.meta === "" && timed.session === null);
+    const { ttlMs: none, onEnd, ...found } = bound;
+    assert.deepEqual([found.text, found.size, found.meta, found.session], ["22", 2, meta, session.id]);
+    assert.deepEqual([none, onEnd, await client.get("meta/bound")], [null, 5000, found]);
+    assert.equal((await client.inspectSession(session.id))?.ttlMs, ttlMs);
+    await session.end();
+    assert.equal(await client.inspectSession(session.id), null);
+  });
+
+  await context.test("pages have cursors and folders", async () => {
+    const folders = ["tree/a/", "tree/\udcc3/", "tree/€/"];
+    for (const key of ["tree/0", ...folders.flatMap((folder) => [`${folder}1`, `${folder}2`])])
+      await client.put(key, "");
+    for (const pageSize of [1, 100]) {
+      /** @type {string | null} */
+      let cursor = null;
+      const names = [];
+      do {
+        /** @type {import("../../src/index.js").Page<import("../../src/index.js").KeyInfo>} */
+        const page = await client.page("tree/", { delimiter: "/", keysOnly: true, pageSize, cursor });
+        names.push(...page.entries.map(({ key }) => key), ...page.prefixes);
+        cursor = page.cursor;
+      } while (cursor);
+      assert.deepEqual(names, ["tree/0", ...folders]);
+    }
+  });
+
+  await context.test("a prefix reports its usage, and a token its user", async () => {
+    await client.put("used/a", "value");
+    await until(async () => (await client.usage("used/")).keys === 1, "the usage");
+    const { prefix, bytes, exact, limit, exceeded } = await client.usage("used/");
+    assert.deepEqual([prefix, limit, exceeded], ["used/", { keys: null, bytes: null }, false]);
+    assert.ok(bytes >= 5 && typeof exact === "boolean");
+    const { mode, prefixes } = await client.identity();
+    assert.deepEqual([mode, prefixes], ["off", [{ prefix: "", read: true, write: true, singleKey: false }]]);
+  });
+
+  await context.test("a watch can start now, and omit values", async () => {
+    await client.put("now/old", "");
+    const seen = [];
+    for await (const { kind, changes } of client.watch("now/", { from: "now", keysOnly: true })) {
+      if (kind === "live") await client.put("now/new", toBytes("abc"), { ttlMs: 1 });
+      seen.push(...changes.map((change) => [change.key, change.deleted ?? change.size, "value" in change]));
+      if (seen.length >= 2) break;
+    }
+    assert.deepEqual(seen, [
+      ["now/new", 3, false],
+      ["now/new", "expired", false],
+    ]);
+  });
+
+  await context.test("a limited wait for a lock ends", async () => {
+    await client.withLock("locks/limited", { ttlMs }, async () => {
+      for (const timeoutMs of [0, 100]) {
+        await assert.rejects(
+          client.withLock("locks/limited", { ttlMs, timeoutMs }, () => {}),
+          LockTakenError,
+        );
+      }
+    });
+    assert.equal(await client.get("locks/limited"), null);
+  });
+
+  await client.close();
+}
