@@ -2,7 +2,7 @@
 
 import { textField, toListed } from "./rows.js";
 
-/** @import { Entry, Json, KeyInfo, Listed } from "./rows.js" */
+/** @import { Entry, Json, KeyInfo, Listed, OnEnd } from "./rows.js" */
 
 /**
  * @typedef {object} Deletion
@@ -12,9 +12,9 @@ import { textField, toListed } from "./rows.js";
  */
 
 /**
- * A put, or a delete if `deleted` is set.
+ * A put, or a delete if `deleted` is set. `onEnd` is null if the key is not bound to a session.
  * @template {KeyInfo} [T=Entry]
- * @typedef {(T & {deleted?: undefined}) | Deletion} Change
+ * @typedef {(T & {onEnd: OnEnd | null, deleted?: undefined}) | Deletion} Change
  */
 
 /**
@@ -38,8 +38,9 @@ const MAX_LINE_LENGTH = 64 << 20;
  * @returns {Change<Listed<KeysOnly>>}
  */
 export function toChange(row, keysOnly) {
-  if (!row.deleted) return /** @type {Change<Listed<KeysOnly>>} */ (toListed(row, keysOnly));
-  return { key: textField(row, "key"), version: BigInt(row.version), deleted: row.deleted };
+  if (row.deleted) return { key: textField(row, "key"), version: BigInt(row.version), deleted: row.deleted };
+  const onEnd = row.on_end?.endsWith("ms") ? Number.parseInt(row.on_end, 10) : (row.on_end ?? null);
+  return /** @type {Change<Listed<KeysOnly>>} */ (Object.assign(toListed(row, keysOnly), { onEnd }));
 }
 
 /** Splits a stream into server-sent events. It never returns an incomplete one. */

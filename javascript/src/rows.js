@@ -27,12 +27,11 @@ import { compareKeys, fromBase64, percentDecode, toBytes, toText } from "./bytes
  */
 
 /**
- * @typedef {object} Lifetime
+ * @typedef {object} Expiry
  * @property {number | null} ttlMs The approximate time until the key expires.
- * @property {OnEnd | null} onEnd Null if the key is not bound to a session.
  */
 
-/** @typedef {Attributes & Lifetime} KeyInfo */
+/** @typedef {Attributes & Expiry} KeyInfo */
 /** @typedef {KeyInfo & Value} Entry */
 /** @typedef {Attributes & Value} Found */
 
@@ -97,7 +96,6 @@ export function withValue(fields, value) {
  * @returns {KeyInfo}
  */
 function toKeyInfo(row) {
-  const onEnd = row.on_end ?? null;
   return {
     key: textField(row, "key"),
     version: BigInt(row.version),
@@ -106,7 +104,6 @@ function toKeyInfo(row) {
     meta: textField(row, "meta"),
     session: row.session ?? null,
     ttlMs: row.ttl_ms ?? null,
-    onEnd: onEnd?.endsWith("ms") ? Number.parseInt(onEnd, 10) : onEnd,
   };
 }
 

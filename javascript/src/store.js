@@ -37,7 +37,7 @@ export class Store {
   }
 
   /**
-   * Reads a key linearizably. Returns null if it is absent. Unlike `getMany`, it does not report the key's lifetime.
+   * Reads a key linearizably. Returns null if it is absent. Unlike `getMany`, it does not report the key's TTL.
    * @param {Data} key
    * @param {Abortable} options
    * @returns {Promise<Found | null>}

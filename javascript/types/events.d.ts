@@ -25,9 +25,10 @@ export type Deletion = {
     deleted: "request" | "expired" | "session";
 };
 /**
- * A put, or a delete if `deleted` is set.
+ * A put, or a delete if `deleted` is set. `onEnd` is null if the key is not bound to a session.
  */
 export type Change<T extends KeyInfo = Entry> = (T & {
+    onEnd: OnEnd | null;
     deleted?: undefined;
 }) | Deletion;
 export type WatchEvent<T extends KeyInfo = Entry> = {
@@ -51,3 +52,4 @@ import type { Json } from "./rows.js";
 import type { Listed } from "./rows.js";
 import type { KeyInfo } from "./rows.js";
 import type { Entry } from "./rows.js";
+import type { OnEnd } from "./rows.js";

@@ -83,17 +83,13 @@ export type Attributes = {
  * What the end of its session does to a key. A number keeps the key with that TTL in milliseconds.
  */
 export type OnEnd = "delete" | "keep" | number;
-export type Lifetime = {
+export type Expiry = {
     /**
      * The approximate time until the key expires.
      */
     ttlMs: number | null;
-    /**
-     * Null if the key is not bound to a session.
-     */
-    onEnd: OnEnd | null;
 };
-export type KeyInfo = Attributes & Lifetime;
+export type KeyInfo = Attributes & Expiry;
 export type Entry = KeyInfo & Value;
 export type Found = Attributes & Value;
 /**

@@ -19,9 +19,16 @@ export async function testCalls(context, gateway) {
     await client.put("meta/timed", "", { ttlMs, when: [If.meta("meta/bound", meta)] });
     const [bound, timed] = await client.getMany(["meta/bound", "meta/timed"]);
     assert.ok(bound && timed?.ttlMs && timed.ttlMs <= ttlMs + 1000 && timed.meta === "" && timed.session === null);
-    const { ttlMs: none, onEnd, ...found } = bound;
-    assert.deepEqual([found.text, found.size, found.meta, found.session], ["22", 2, meta, session.id]);
-    assert.deepEqual([none, onEnd, await client.get("meta/bound")], [null, 5000, found]);
+    for (const entry of [bound, await client.get("meta/bound"), ...(await client.snapshot("meta/b"))]) {
+      const fields = [entry?.key, entry?.version, entry?.text, entry?.size, entry?.meta, entry?.session];
+      assert.deepEqual(fields, ["meta/bound", bound.version, "22", 2, meta, session.id]);
+      assert.ok(Number(entry?.modified) > 0);
+    }
+    for await (const { changes } of client.watch({ key: "meta/bound" })) {
+      if (!changes[0]) continue;
+      assert.equal(changes[0].deleted ?? changes[0].onEnd, 5000);
+      break;
+    }
     assert.equal((await client.inspectSession(session.id))?.ttlMs, ttlMs);
     await session.end();
     assert.equal(await client.inspectSession(session.id), null);
