@@ -41,7 +41,8 @@ test("base64 and percent-encoding keep all bytes", () => {
 });
 
 test("keys are ordered by their bytes", () => {
-  assert.deepEqual(["\udcff", "💀", "\uffff", "a\0", "a"].sort(compareKeys), ["a", "a\0", "\uffff", "💀", "\udcff"]);
+  const sorted = ["a", "a\0", "\uffff", "💀", "\udcff"];
+  assert.deepEqual([...sorted].reverse().sort(compareKeys), sorted);
 });
 
 test("JSON keeps all 64 bits, and leaves text that looks like a field alone", () => {
