@@ -120,12 +120,12 @@ check_go_module() {
 
 # `make javascript-test` installs such a package and runs its guide.
 check_npm_package() {
-    local name package=$work/npm/package
+    local name folder=$work/npm/package
     mkdir "$work/npm"
     tar --extract --file "$out/scatter-client-$tag.tgz" --directory "$work/npm"
-    cmp "$package/LICENSE" LICENSE
-    grep -q -F "\"version\": \"$tag\"" "$package/package.json" || fail "the npm package lacks the version $tag"
-    for name in src types; do diff --recursive --brief "$package/$name" "javascript/$name"; done
+    cmp "$folder/LICENSE" LICENSE
+    grep -q -F "\"version\": \"$tag\"" "$folder/package.json" || fail "the npm package lacks the version $tag"
+    for name in src types; do diff --recursive --brief "$folder/$name" "javascript/$name"; done
 }
 
 # run_cluster ROOT: runs in private namespaces, as an ordinary user without environment variables.
