@@ -82,8 +82,8 @@ import { mirror, Watch } from "./watch.js";
  * @property {string} prefix
  * @property {number} keys
  * @property {number} bytes
- * @property {boolean} exact
- * @property {Quota} limit
+ * @property {boolean} exact False while a group recounts its share of the prefix.
+ * @property {Quota} limit The quota of exactly this prefix.
  * @property {boolean} exceeded
  */
 
@@ -276,7 +276,7 @@ export class Client extends Store {
   }
 
   /**
-   * Returns the size and the storage quota of a prefix that contains a slash.
+   * Returns the size and the storage quota of a prefix.
    * @param {Data} prefix
    * @param {Abortable} options
    * @returns {Promise<Usage>}

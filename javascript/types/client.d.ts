@@ -85,7 +85,7 @@ export class Client extends Store {
      */
     inspectSession(id: string, options?: Abortable): Promise<SessionInfo | null>;
     /**
-     * Returns the size and the storage quota of a prefix that contains a slash.
+     * Returns the size and the storage quota of a prefix.
      * @param {Data} prefix
      * @param {Abortable} options
      * @returns {Promise<Usage>}
@@ -192,7 +192,13 @@ export type Usage = {
     prefix: string;
     keys: number;
     bytes: number;
+    /**
+     * False while a group recounts its share of the prefix.
+     */
     exact: boolean;
+    /**
+     * The quota of exactly this prefix.
+     */
     limit: Quota;
     exceeded: boolean;
 };
