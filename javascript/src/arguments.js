@@ -55,6 +55,16 @@ export function milliseconds(duration, name) {
 }
 
 /**
+ * @template {Function} T
+ * @param {T} value
+ * @param {string} name
+ */
+export function callback(value, name) {
+  if (typeof value === "function") return value;
+  throw new TypeError(`\`${name}\` must be a function`);
+}
+
+/**
  * Rejects a number that may have been rounded.
  * @param {bigint | number} value
  * @param {string} name

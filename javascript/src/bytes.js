@@ -9,7 +9,7 @@
 
 // A byte that is not part of valid UTF-8 is represented by this code unit plus the byte.
 const ESCAPE = 0xdc00;
-const LONE_SURROGATE = /(\p{Surrogate})/u;
+const LONE_SURROGATES = /\p{Surrogate}/gu;
 // A function call takes a limited number of arguments.
 const MAX_ARGUMENTS = 8192;
 
@@ -26,18 +26,17 @@ export function toBytes(data) {
   if (typeof data !== "string") {
     throw new TypeError(`a key or value must be a string or a Uint8Array, not ${data === null ? "null" : typeof data}`);
   }
-  if (!LONE_SURROGATE.test(data)) return encoder.encode(data);
+  if (data.search(LONE_SURROGATES) < 0) return encoder.encode(data);
   const bytes = new Uint8Array(data.length * 3);
-  let length = 0;
-  for (const [index, part] of data.split(LONE_SURROGATE).entries()) {
-    if (index % 2 === 0) {
-      length += encoder.encodeInto(part, bytes.subarray(length)).written;
-    } else {
-      const byte = part.charCodeAt(0) - ESCAPE;
-      if (byte < 0x80 || byte > 0xff) throw new TypeError("a key or value contains half of a surrogate pair");
-      bytes[length++] = byte;
-    }
+  let [start, length] = [0, 0];
+  for (const { index } of data.matchAll(LONE_SURROGATES)) {
+    if (start < index) length += encoder.encodeInto(data.slice(start, index), bytes.subarray(length)).written;
+    const byte = data.charCodeAt(index) - ESCAPE;
+    if (byte < 0x80 || byte > 0xff) throw new TypeError("a key or value contains half of a surrogate pair");
+    bytes[length++] = byte;
+    start = index + 1;
   }
+  length += encoder.encodeInto(data.slice(start), bytes.subarray(length)).written;
   return bytes.slice(0, length);
 }
 
@@ -52,9 +51,14 @@ export function toText(bytes) {
   } catch {
     let text = "";
     for (let start = 0; start < bytes.length; ) {
-      const point = codePointAt(bytes, start);
-      text += String.fromCodePoint(point ?? ESCAPE + (bytes[start] ?? 0));
-      start += point === null ? 1 : encodedLength(point);
+      // Appending single characters would take about 40 bytes of memory for each.
+      const points = [];
+      while (start < bytes.length && points.length < MAX_ARGUMENTS) {
+        const point = codePointAt(bytes, start);
+        points.push(point ?? ESCAPE + (bytes[start] ?? 0));
+        start += point === null ? 1 : encodedLength(point);
+      }
+      text += String.fromCodePoint(...points);
     }
     return text;
   }

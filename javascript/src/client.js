@@ -1,6 +1,6 @@
 // The client's configuration, and its calls beyond those on named keys.
 
-import { checkCallOptions, checkOptions, milliseconds, query, rangeParameters } from "./arguments.js";
+import { callback, checkCallOptions, checkOptions, milliseconds, query, rangeParameters } from "./arguments.js";
 import { toBytes } from "./bytes.js";
 import { parseServers, tokenSource } from "./environment.js";
 import { isRefusal } from "./errors.js";
@@ -9,6 +9,7 @@ import { openLease } from "./lease.js";
 import { deletePrefix } from "./requests.js";
 import { parseJson, textField, toPage } from "./rows.js";
 import { holdLock, LOCK_OPTIONS, lockArguments, Session } from "./session.js";
+import { isAbortReason } from "./signals.js";
 import { Store } from "./store.js";
 import { Transport } from "./transport.js";
 import { mirror, Watch } from "./watch.js";
@@ -119,7 +120,7 @@ export class Client extends Store {
     const transport = new Transport({
       urls: parseServers(options.servers),
       token: tokenSource(options.token),
-      fetch: options.fetch ?? ((url, init) => fetch(url, init)),
+      fetch: callback(options.fetch ?? ((url, init) => fetch(url, init)), "fetch"),
       timeoutMs: milliseconds(options.timeoutMs ?? 30_000, "timeoutMs"),
       attemptTimeoutMs: milliseconds(options.attemptTimeoutMs ?? 5000, "attemptTimeoutMs"),
     });
@@ -209,7 +210,8 @@ export class Client extends Store {
    */
   watch(range, options = {}) {
     const signals = checkCallOptions(options, ["from", "after", "keysOnly", "onRetry"]);
-    const { from = "state", after = "", keysOnly, onRetry = () => {} } = options;
+    const { from = "state", after = "", keysOnly } = options;
+    const onRetry = callback(options.onRetry ?? (() => {}), "onRetry");
     const keys = rangeParameters(range, ["start", "end", "key", "segment"]);
     const path = `/v1/watch?${query({ ...keys, from, keys_only: keysOnly })}`;
     const feed = new Feed(this.#transport, path, after, keysOnly);
@@ -224,7 +226,7 @@ export class Client extends Store {
    */
   mirror(prefix, options = {}) {
     const signals = checkCallOptions(options, ["onRetry"]);
-    const [bytes, { onRetry = () => {} }] = [toBytes(prefix), options];
+    const [bytes, onRetry] = [toBytes(prefix), callback(options.onRetry ?? (() => {}), "onRetry")];
     const feed = new Feed(this.#transport, `/v1/watch?${query({ prefix: bytes, from: "state" })}`, "", false);
     return new Watch(feed, (all) => mirror(feed.events(all, onRetry), bytes), this.#transport.closed, signals);
   }
@@ -264,13 +266,14 @@ export class Client extends Store {
    */
   async inspectSession(id, options = {}) {
     if (!/^[\da-f]{32}$/i.test(id)) throw new TypeError("a session's ID has 32 hexadecimal digits");
+    const signals = checkCallOptions(options);
     try {
-      return await this.#get(`/v1/sessions/${id}`, checkCallOptions(options), (reply) => {
+      return await this.#get(`/v1/sessions/${id}`, signals, (reply) => {
         const { id, ttl_ms, remaining_ms, bindings } = documentWith("ttl_ms", reply);
         return { id, ttlMs: ttl_ms, remainingMs: remaining_ms, bindings };
       });
     } catch (error) {
-      if (isRefusal(error, "session-not-found")) return null;
+      if (isRefusal(error, "session-not-found") && !isAbortReason(error, signals)) return null;
       throw error;
     }
   }

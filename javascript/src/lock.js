@@ -6,6 +6,7 @@ import { isRefusal, LockLostError, LockTakenError, UnknownOutcomeError } from ".
 import { commit } from "./requests.js";
 import { versionOf } from "./rows.js";
 import { Attempts } from "./servers.js";
+import { isAbortReason } from "./signals.js";
 import { createFence, If, Op } from "./steps.js";
 import { Store } from "./store.js";
 import { Tenure } from "./tenure.js";
@@ -97,7 +98,9 @@ function prepareRequest(lease, key, value) {
     } catch (error) {
       if (isRefusal(error, "condition-failed")) return null;
       const cause = error instanceof UnknownOutcomeError ? error.cause : error;
-      if (isRefusal(cause, "session-not-found")) lease.lose("the cluster has ended it", cause);
+      if (isRefusal(cause, "session-not-found") && !isAbortReason(cause, limits.signals)) {
+        lease.lose("the cluster has ended it", cause);
+      }
       throw error;
     }
   };

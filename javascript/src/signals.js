@@ -42,6 +42,15 @@ function subscribe(signal) {
 }
 
 /**
+ * Returns whether the error is the reason of one of the signals. Such an error can come from any other call.
+ * @param {unknown} error
+ * @param {readonly AbortSignal[]} signals
+ */
+export function isAbortReason(error, signals) {
+  return signals.some((signal) => signal.aborted && signal.reason === error);
+}
+
+/**
  * Returns a controller whose signal calls `update` before it reports its state. `update` may abort it, so the state is
  * correct even if timers are late, as after a pause of the process.
  * @param {() => void} update

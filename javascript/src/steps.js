@@ -185,6 +185,15 @@ export class Op {
   }
 }
 
+/**
+ * Returns whether the operation gives this key a new value.
+ * @param {Op} operation
+ * @param {Data} key
+ */
+export function isRewrite(operation, key) {
+  return ["put", "add"].some((op) => openOperation(operation).startsWith(encode(key, { op }).slice(0, -1)));
+}
+
 /** @param {number | null | undefined} ttlMs */
 function optionalTtl(ttlMs) {
   return ttlMs === undefined || ttlMs === null ? undefined : milliseconds(ttlMs, "ttlMs");

@@ -112,6 +112,7 @@ export class Store {
   async commit(operations, options = {}) {
     const { conditions, limits } = this.#prepare(options, ["when"]);
     const steps = checkSteps(operations, Op, "the operations");
+    conditions.checkWrites(steps);
     const { failed, version, results } = await commit(this.#transport, steps, conditions.all, limits);
     if (failed !== null) throw conditions.failure(failed);
     return { version, results };

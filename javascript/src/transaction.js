@@ -105,7 +105,9 @@ class Run {
       get: async (key) => (await getMany([key]))[0] ?? null,
       ttlMs: async (key) => (await this.#read([toBase64(key)]))[0]?.ttlMs() ?? null,
       put: (key, value, options = {}) => this.#put(toBytes(key), toBytes(value), options),
-      delete: (key) => {
+      delete: (key, /** @type {unknown} */ options = undefined) => {
+        // Unlike the client's method, this one has no `when`. `forEach` passes an index.
+        if (typeof options === "object") throw new TypeError("pass the conditions of a transaction to `transact`");
         const operation = Op.delete(key);
         this.#write(toBase64(key), toState(null, null), () => operation);
       },
@@ -234,6 +236,7 @@ export async function transact(transport, work, when, limits) {
     run.hasEnded = true;
     if (!run.hasConflict && result.status === "fulfilled") {
       const operations = Array.from(run.writes.values(), (operation) => operation());
+      when.checkWrites(operations);
       const { failed } = await commit(transport, operations, [...when.all, ...run.unchanged], limits);
       if (failed === null) return result.value;
       if (failed < when.all.length) throw when.failure(failed);

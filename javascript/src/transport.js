@@ -137,6 +137,7 @@ export class Transport {
         if (!(outcome instanceof Failure)) return outcome;
         // A later "not applied" describes only its own attempt, so it never clears the doubt.
         if (request.isWrite && outcome.mayHaveApplied) attempts.isInDoubt = true;
+        if (isRefusal(outcome.error, ...RECORDED_ERRORS)) attempts.isInDoubt = false;
         if (request.isKeepAlive) {
           outcome.isRetryable = !isRefusal(outcome.error, "session-not-found");
           outcome.retryAfterMs = Math.min(outcome.retryAfterMs, attemptTimeoutMs);
@@ -150,7 +151,7 @@ export class Transport {
         await sleep(pause, [waiting.signal]);
       }
     } catch (error) {
-      if (!attempts.isInDoubt || isRefusal(error, ...RECORDED_ERRORS)) throw error;
+      if (!attempts.isInDoubt) throw error;
       throw new UnknownOutcomeError(`the write may have been applied: ${messageOf(error)}`, { cause: error });
     } finally {
       waiting.close();

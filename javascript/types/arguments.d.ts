@@ -27,6 +27,12 @@ export function checkCallOptions(options: Abortable, names?: readonly string[]):
  */
 export function milliseconds(duration: number, name: string): number;
 /**
+ * @template {Function} T
+ * @param {T} value
+ * @param {string} name
+ */
+export function callback<T extends Function>(value: T, name: string): T;
+/**
  * Rejects a number that may have been rounded.
  * @param {bigint | number} value
  * @param {string} name

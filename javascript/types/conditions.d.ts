@@ -1,3 +1,4 @@
+/** @import { Op } from "./steps.js" */
 export class Conditions {
     /**
      * @param {readonly If[]} fences The fences that the call has without `when`.
@@ -8,6 +9,11 @@ export class Conditions {
     /** The call ends as soon as one of its locks may be lost. */
     signals: AbortSignal[];
     /**
+     * Rejects a new value for the key of one of the call's locks. The holder would lose the lock, and the key would stay.
+     * @param {readonly Op[]} operations
+     */
+    checkWrites(operations: readonly Op[]): void;
+    /**
      * Returns the error for a false condition. If that is a fence, its lock learns of the loss.
      * @param {number} index The position in `all`.
      */
@@ -15,4 +21,5 @@ export class Conditions {
     #private;
 }
 import { If } from "./steps.js";
+import type { Op } from "./steps.js";
 import { ConditionFailedError } from "./errors.js";

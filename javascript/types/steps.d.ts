@@ -1,4 +1,10 @@
 /**
+ * Returns whether the operation gives this key a new value.
+ * @param {Op} operation
+ * @param {Data} key
+ */
+export function isRewrite(operation: Op, key: Data): boolean;
+/**
  * Copies a list of conditions or operations. It must be an array, because an iterator would be empty at its second use.
  * @template {If | Op} T
  * @param {readonly T[]} steps
@@ -137,6 +143,6 @@ export type AddOptions = {
      */
     ttlMs?: number | null | undefined;
 };
-import type { Tenure } from "./tenure.js";
 import type { Data } from "./bytes.js";
+import type { Tenure } from "./tenure.js";
 import type { OnEnd } from "./rows.js";

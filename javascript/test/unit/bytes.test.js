@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
+import { spawnSync } from "node:child_process";
 import { test } from "node:test";
 import { compareKeys, fromBase64, percentDecode, percentEncode, toBase64, toBytes, toText } from "../../src/bytes.js";
 import { parseJson } from "../../src/rows.js";
@@ -19,6 +20,15 @@ test("every sequence of bytes survives the conversion to text", () => {
 test("valid text beside an invalid byte stays readable, and a byte order mark stays", () => {
   assert.equal(toText(Uint8Array.of(...toBytes("é€💀"), 0xff)), "é€💀\udcff");
   assert.equal(toText(toBytes("\ufeffa")), "\ufeffa");
+});
+
+test("the largest binary value converts to text and back within a small heap", () => {
+  const program = `
+    import { toBytes, toText } from "${new URL("../../src/bytes.js", import.meta.url)}";
+    const bytes = Buffer.alloc(8 << 20, Uint8Array.of(0xff, 0x41, 0xf0, 0x9f, 0x92, 0x80, 0x80));
+    console.log(bytes.equals(toBytes(toText(bytes))));`;
+  const flags = ["--max-old-space-size=64", "--input-type=module", "--eval", program];
+  assert.equal(String(spawnSync(process.execPath, flags).stdout), "true\n");
 });
 
 test("half of a surrogate pair is rejected instead of naming another key", () => {

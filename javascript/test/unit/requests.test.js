@@ -35,6 +35,14 @@ test("a recorded error ends the doubt", async () => {
   await assert.rejects(finish(connect([lose, refuse(409, "add-failed")]).client.add("a")), { kind: "add-failed" });
 });
 
+test("an abort with another write's recorded error does not end the doubt", async () => {
+  const [{ client }, controller] = [connect([hang, refuse(409, "add-failed")]), new AbortController()];
+  const write = client.put("a", "b", { signal: controller.signal });
+  await advance(1);
+  await client.add("text").catch((error) => controller.abort(error));
+  await assert.rejects(write, UnknownOutcomeError);
+});
+
 test("untrusted certificates end the call after one attempt at each server", async () => {
   const { client, requests } = connect(fail({ code: "UNABLE_TO_VERIFY_LEAF_SIGNATURE" }));
   await assert.rejects(finish(client.put("a", "b")), /^UnavailableError.*NODE_EXTRA_CA_CERTS/);
@@ -140,4 +148,11 @@ test("a prefix delete adds up its progress, and is in doubt if it stops halfway 
   assert.match(requests[1]?.path ?? "", /&cursor=c$/);
   await assert.rejects(finish(connect([halfway, unreachable]).client.deletePrefix("a/")), UnknownOutcomeError);
   await assert.rejects(finish(connect([lose, ok({ deleted: 0 })]).client.deletePrefix("a/")), UnknownOutcomeError);
+});
+
+test("a callback that is not a function is rejected before any outage needs it", () => {
+  const wrong = /** @type {any} */ (console);
+  assert.throws(() => connect(hang, { fetch: wrong }), /`fetch` must be a function/);
+  assert.throws(() => connect(hang).client.watch("", { onRetry: wrong }), /`onRetry` must be a function/);
+  assert.throws(() => connect(hang).client.mirror("", { onRetry: wrong }), /`onRetry` must be a function/);
 });

@@ -178,6 +178,45 @@ test("a cancelled wait releases a lock that it has won", async () => {
   await session.end();
 });
 
+test("an abort with the error of another session does not end this one", async () => {
+  const { client, answers } = cluster();
+  const [session, controller] = [await client.session(), new AbortController()];
+  const { signal } = controller;
+  answers.lock = inTurn(hang, refuse(412, "condition-failed"));
+  answers.write = refuse(404, "session-not-found");
+  const wait = session.lock("lock", { signal });
+  await advance(1);
+  await client.put("a", "b", { session: "1".repeat(32) }).catch((error) => controller.abort(error));
+  await assert.rejects(wait, { kind: "session-not-found" });
+  assert.ok(!session.signal.aborted);
+  await session.end();
+});
+
+test("only a server's refusal means that a session has ended", async () => {
+  const [{ client }, id] = [connect(refuse(404, "session-not-found")), "0".repeat(32)];
+  assert.equal(await client.inspectSession(id), null);
+  const reason = await client.put("a", "b", { session: id }).catch((error) => error);
+  await assert.rejects(client.inspectSession(id, { signal: AbortSignal.abort(reason) }), reason);
+  const fixture = await holder();
+  fixture.answers.lock = inTurn(lose, refuse(404, "session-not-found"));
+  await assert.rejects(finish(fixture.session.lock("other")), SessionLostError);
+});
+
+test("a fenced write cannot replace its own lock with a key that nobody releases", async () => {
+  const { client, lock, sent } = await holder();
+  const writes = [
+    lock.put("lock", "address"),
+    lock.add("lock"),
+    lock.transact((txn) => txn.put("lock", "address")),
+    client.put("lock", "address", { when: [lock.fence] }),
+  ];
+  const outcomes = (await Promise.allSettled(writes)).map((write) => write.status === "rejected" && write.reason.name);
+  assert.deepEqual([outcomes, sent("write")], [Array(4).fill("TypeError"), []]);
+  await lock.put("lock/address", "address");
+  await lock.delete("lock");
+  await client.close();
+});
+
 test("a release that fails gives up the session", async () => {
   const { answers, session, lock } = await holder();
   answers.write = unreachable;

@@ -81,3 +81,10 @@ test("a write after the function's end is an error", async () => {
   const txn = await connect(written).client.transact((txn) => txn);
   assert.throws(() => txn.delete("a"), /ended/);
 });
+
+test("a delete within a transaction does not drop a condition", async () => {
+  const { client } = connect(written);
+  const work = client.transact((/** @type {any} */ txn) => txn.delete("a", { when: [If.exists("b")] }));
+  await assert.rejects(finish(work), TypeError);
+  await client.transact((txn) => ["a"].forEach(txn.delete));
+});
