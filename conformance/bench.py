@@ -34,8 +34,7 @@ class Bench(ExitStack):
 
     def add_proxy(self) -> FaultProxy:
         proxy = self.enter_context(FaultProxy(self.cluster))
-        self.enter_context(proxy.gateway)
-        self.callback(proxy.shutdown)
+        self.callback(proxy.stop)
         self._proxies.append(proxy)
         return proxy
 

@@ -173,6 +173,7 @@ class FaultProxy(Proxy):
         self._faults: dict[Kind, Iterator[Fault]] = {}
         self._gates: list[Gate] = []
         self._choosing = Lock()
+        self._is_stopped = False
 
     def inject(self, kind: Kind, faults: Iterable[Fault]) -> None:
         """Gives each further request of this kind the next fault. Requests pass once the faults have run out."""
@@ -204,6 +205,17 @@ class FaultProxy(Proxy):
             self._exchanges.append(exchange)
             return next(self._faults.get(exchange.kind, iter(())), forward)
 
+    def stop(self) -> None:
+        self.shutdown()
+        self._is_stopped = True
+        self.close_gateway_if_unused()
+
+    def close_gateway_if_unused(self) -> None:
+        # A thread that is still reading from a closed socket would take the data of the descriptor's next user.
+        with self._choosing:
+            if self._is_stopped and all(exchange.has_ended for exchange in self._exchanges):
+                self.gateway.close()
+
 
 class FaultHandler(Handler):
     server: FaultProxy
@@ -219,4 +231,5 @@ class FaultHandler(Handler):
                 fault(exchange)
         finally:
             exchange.has_ended = True
+            self.server.close_gateway_if_unused()
             self.close_connection |= not exchange.is_answered

@@ -34,6 +34,9 @@ type batchReply struct {
 func (c *Client) run(ctx context.Context, b batch) (batchReply, error) {
 	var conditions []Condition
 	for _, lock := range b.fences {
+		if slices.ContainsFunc(b.ops, lock.isOverwrittenBy) {
+			return batchReply{}, errOwnKey
+		}
 		conditions = append(conditions, lock.held())
 	}
 	conditions = slices.Concat(conditions, b.unchanged, b.when)

@@ -2,10 +2,13 @@ package scatter
 
 import (
 	"context"
+	"errors"
 	"slices"
 )
 
 type fencesKey struct{}
+
+var errOwnKey = errors.New("scatter: a write of the lock's own key would block its waiters; use another key")
 
 func fencesOf(ctx context.Context) []*Lock {
 	locks, _ := ctx.Value(fencesKey{}).([]*Lock)
@@ -45,6 +48,12 @@ func WithoutFences(parent context.Context) context.Context {
 }
 
 func (l *Lock) held() Condition { return IfVersion(l.key, l.token) }
+
+// isOverwrittenBy reports whether the operation would end the lock but leave its key in place.
+func (l *Lock) isOverwrittenBy(op Op) bool {
+	kind := op.step["op"]
+	return (kind == "put" || kind == "add") && op.step["key_base64"] == encode([]byte(l.key))
+}
 
 // noteFalseFence returns the error of a write whose fence was false. Another client may serve another cluster, so its
 // result says nothing about the lock.

@@ -139,6 +139,8 @@ func TestAGuardedContextFencesEveryWrite(t *testing.T) {
 		}
 		_, err := f.client.DeletePrefix(ctx, "cache/")
 		f.is(err, errUnfenceable)
+		_, err = f.client.Put(ctx, "lock", nil)
+		f.is(err, errOwnKey)
 
 		f.on(txnRoute, falseCondition(1), falseCondition(0))
 		_, err = f.client.Put(ctx, "a", nil, IfAbsent("a"))
