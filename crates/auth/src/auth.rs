@@ -2,10 +2,12 @@
 
 use crate::audit::Audit;
 use crate::caller::{Caller, CallerInner};
+use crate::counters::Counters;
 use crate::issuer::Issuer;
 use crate::jwt::Verifier;
 use crate::limits::{Accounts, ConnectionPermit};
 use crate::policy::Policy;
+use crate::prefixes::Prefixes;
 use crate::rejection::{Rejection, RejectionKind};
 use crate::role::Role;
 use crate::settings::{AuthSettings, Mode};
@@ -120,6 +122,9 @@ impl Auth {
             return Ok(false);
         }
         let (policy, before) = (Policy::read(Some("auth.file"), &self.0.settings.file)?, self.0.active.load());
+        if self.mode() != Mode::Off {
+            policy.require_users(Some("auth.file"), &self.0.settings.file)?;
+        }
         if policy.hash == before.policy.hash {
             return Ok(false);
         }
@@ -211,7 +216,29 @@ impl Auth {
     /// Returns the number of HTTP requests and transaction steps of each user.
     #[must_use]
     pub fn requests_by_user(&self) -> Vec<(String, u64)> {
-        self.0.accounts.requests_by_user()
+        self.counters().requests_by_user()
+    }
+
+    /// Like [`Self::requests_by_user`], by team: the first prefix that a user owns, or else the user's name.
+    #[must_use]
+    pub fn requests_by_team(&self) -> Vec<(String, u64)> {
+        self.counters().requests_by_team()
+    }
+
+    /// Returns the number of refused HTTP requests for each team and reason.
+    #[must_use]
+    pub fn refusals_by_team(&self) -> Vec<(String, &'static str, u64)> {
+        self.counters().refusals()
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.0.accounts.counters
+    }
+
+    /// Returns the `[prefix]` entries of the active auth file. They apply in every mode.
+    #[must_use]
+    pub fn prefixes(&self) -> Arc<Prefixes> {
+        self.0.active.load().policy.prefixes.clone()
     }
 
     /// Returns the number of rejections of `kind`, including those that `observe` mode let through.
@@ -283,8 +310,8 @@ impl Auth {
         let account = (is_http && user.error.is_none()).then(|| match address.filter(|_| !user.is_authenticated) {
             // Give each anonymous client address its own usage account. All anonymous clients act as the user `anyone`,
             // so with a shared account, one client could exhaust the limits for all of them.
-            Some(address) => self.0.accounts.account(&format!("{ANYONE} at {address}"), user.limits),
-            None => self.0.accounts.account(&user.name, user.limits),
+            Some(address) => self.0.accounts.account(&format!("{ANYONE} at {address}"), user.team(), user.limits),
+            None => self.0.accounts.account(user.account_name(), user.team(), user.limits),
         });
         let is_enforced = !is_http || self.mode() == Mode::On;
         Caller(Arc::new(CallerInner {
@@ -295,6 +322,7 @@ impl Auth {
             user,
             account,
             is_enforced,
+            prefixes: policy.prefixes.clone(),
             flow: Default::default(),
         }))
     }
@@ -323,7 +351,7 @@ impl Auth {
             let jwt = self.0.verifier.verify(token, address, &active.issuers)?;
             let entries = policy.by_claims(&jwt.issuer.name, &jwt.claims);
             let user = User::from_entries(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
-            (user, jwt.expires_at)
+            (user.with_claims(&jwt.claims), jwt.expires_at)
         } else {
             let known = policy.tokens.get(&token::hash(token)).filter(|_| token.len() >= token::MIN_LENGTH);
             let (entry, expires_at) = known.ok_or_else(|| Rejection::unauthenticated("the token is not known"))?;
@@ -366,8 +394,7 @@ impl ConnectionAuth {
     /// Authenticates a request. Reuses the cached result if the credentials are unchanged and still valid.
     pub fn caller(&mut self, credentials: Credentials<'_>) -> Caller {
         let is_same = |last: &&Caller| match (&last.0.credential, credentials) {
-            (Credential::NotRequired, _) => true,
-            (Credential::Names(_), Credentials::None) => last.is_current(),
+            (Credential::NotRequired, _) | (Credential::Names(_), Credentials::None) => last.is_current(),
             (Credential::Header(known), Credentials::One(header)) => {
                 let is_equal = constant_time_eq(known, header);
                 is_equal && last.0.user.error.is_none() && last.is_current()

@@ -1,13 +1,17 @@
 //! Authorization: checks each request against the user's roles and limits.
 
 use crate::auth::{Auth, Credential};
+use crate::counters::STORAGE_QUOTA;
 use crate::limits::{Account, BandwidthMeter, RequestPermit};
 use crate::permission::{AdminOperation, Keys, Permission, RequiresPermissions};
+use crate::prefixes::Prefixes;
 use crate::rejection::{Rejection, RejectionKind};
 use crate::role::Pattern;
 use crate::settings::Mode;
-use crate::user::{ANYONE, User};
-use crate::{time, token};
+use crate::time;
+use crate::user::{ANYONE, User, session_owner};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
@@ -17,8 +21,8 @@ use std::time::Duration;
 /// The maximum interval between expiry checks for a stream or long poll, in case the wall clock is adjusted.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The longest owner that a session can store.
-const MAX_OWNER_BYTES: usize = 256;
+/// The size of the keys in an audit line above which a write continues in another line.
+const MAX_AUDITED_KEY_BYTES: usize = 8 << 10;
 
 /// An authorized request. Each one stems from [`Caller::authorize`], and the request inside is immutable.
 #[derive(Clone, Debug)]
@@ -86,6 +90,7 @@ pub(crate) struct CallerInner {
     pub(crate) account: Option<Arc<Account>>,
     /// True if rejections are enforced. In `observe` mode they are only logged.
     pub(crate) is_enforced: bool,
+    pub(crate) prefixes: Arc<Prefixes>,
     pub(crate) flow: OnceLock<u32>,
 }
 
@@ -132,7 +137,43 @@ impl Caller {
     }
 
     fn check_permission(&self, permission: Permission<'_>) -> Result<(), Rejection> {
-        if self.0.user.may(permission) { Ok(()) } else { Err(self.0.user.rejection(permission)) }
+        if self.0.user.may(permission) {
+            return Ok(());
+        }
+        // Anonymous clients must not be able to flood the audit log.
+        if let Permission::Write(key) = permission
+            && self.0.is_enforced
+            && self.0.user.is_authenticated
+            && self.0.prefixes.is_audited(key)
+        {
+            self.audit_write(&[key], &json!({ "outcome": "refused", "reason": "forbidden", "version": null }));
+        }
+        Err(self.0.user.rejection(permission))
+    }
+
+    /// Returns true if the user may inspect and end the sessions of others. Unlike [`Self::may`], this needs the
+    /// permission in `observe` mode too, because it changes the effect of requests that are allowed anyway.
+    #[must_use]
+    pub fn manages_sessions(&self) -> bool {
+        self.0.user.may(Permission::Sessions)
+    }
+
+    /// Returns the `[prefix]` entries of the auth file. They apply to every client, in every mode.
+    #[must_use]
+    pub fn prefixes(&self) -> &Prefixes {
+        &self.0.prefixes
+    }
+
+    /// Counts a write that the quota of `prefix` has refused.
+    pub fn count_storage_refusal(&self, prefix: &str) {
+        self.0.auth.counters().count_refusal(prefix, STORAGE_QUOTA);
+    }
+
+    fn record_rejection(&self, event: &str, rejection: &Rejection) {
+        self.0.auth.record_rejection(event, self.name(), self.0.address, rejection);
+        if self.0.account.is_some() {
+            self.0.auth.counters().count_rejection(self.0.user.team(), rejection.kind);
+        }
     }
 
     /// Counts and audits a refusal that no role can lift. It also applies in `observe` mode.
@@ -140,19 +181,14 @@ impl Caller {
     pub fn forbid(&self, text: &str) -> Rejection {
         let rejection =
             Rejection { kind: RejectionKind::Forbidden, text: text.to_owned(), retry_after: None, limiter: None };
-        self.0.auth.record_rejection("refused", self.name(), self.0.address, &rejection);
+        self.record_rejection("refused", &rejection);
         rejection
     }
 
     /// Counts and audits a rejection. Returns `Ok` in `observe` mode.
     pub(crate) fn reject(&self, rejection: Rejection) -> Result<(), Rejection> {
         let is_enforced = self.0.is_enforced;
-        self.0.auth.record_rejection(
-            if is_enforced { "refused" } else { "would_refuse" },
-            self.name(),
-            self.0.address,
-            &rejection,
-        );
+        self.record_rejection(if is_enforced { "refused" } else { "would_refuse" }, &rejection);
         if is_enforced { Err(rejection) } else { Ok(()) }
     }
 
@@ -189,9 +225,7 @@ impl Caller {
     /// replaced by its hash.
     #[must_use]
     pub fn session_owner(&self) -> Vec<u8> {
-        let name = self.user().unwrap_or_default().as_bytes();
-        // No name equals a hashed one, because UTF-8 never contains the byte 0xff.
-        if name.len() > MAX_OWNER_BYTES { [&[0xff], &token::hash(name)[..]].concat() } else { name.to_vec() }
+        session_owner(self.user().unwrap_or_default())
     }
 
     /// Like [`Self::session_owner`], but [`ANYONE`] for a client with [`Self::anonymous_ranges`]. This suits a server
@@ -236,10 +270,11 @@ impl Caller {
     }
 
     /// Returns the key that identifies this client when resources are divided fairly between clients. An authenticated
-    /// user is identified by name alone, and any other client by name and IP address.
+    /// user is identified by name alone, or by the prefix that its claims give. Any other client is identified by name
+    /// and IP address.
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
-        (self.name(), self.0.address.filter(|_| !self.0.user.is_authenticated || self.name() == ANYONE))
+        (self.0.user.account_name(), self.0.address.filter(|_| self.user().is_none()))
     }
 
     /// Returns a hash of [`Self::identity`]. Admission control shares a busy cluster equally between these flows.
@@ -314,6 +349,28 @@ impl Caller {
         self.0.auth.audit().record(event, fields);
     }
 
+    /// Audits a write of `keys`, with the members of the JSON object `fields`. Many keys take several lines.
+    pub fn audit_write(&self, mut keys: &[&[u8]], fields: &Value) {
+        while !keys.is_empty() {
+            let (mut texts, mut encoded, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while bytes < MAX_AUDITED_KEY_BYTES
+                && let Some(key) = keys.split_off_first()
+            {
+                bytes += key.len();
+                match str::from_utf8(key) {
+                    Ok(text) => texts.push(text),
+                    Err(_) => encoded.push(STANDARD.encode(key)),
+                }
+            }
+            let mut line = fields.clone();
+            line["keys"] = texts.into();
+            if !encoded.is_empty() {
+                line["keys_base64"] = encoded.into();
+            }
+            self.audit("write", line);
+        }
+    }
+
     /// Returns the response body for `GET /v1/auth`.
     #[must_use]
     pub fn describe(&self) -> Value {
@@ -325,6 +382,8 @@ impl Caller {
             "name": user.name,
             "roles": user.roles.iter().map(|role| &role.name).collect::<Vec<_>>(),
             "orders": orders.map(AdminOperation::name).collect::<Vec<_>>(),
+            "prefixes": user.describe_patterns(),
+            "sessions": self.manages_sessions(),
             "until": user.expires_at.map(time::format_rfc3339),
             "file": auth.file().map(|(hash, since)| json!({ "sha256": hash, "since": time::format_rfc3339(since) })),
         })

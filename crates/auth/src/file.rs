@@ -15,6 +15,15 @@ pub(crate) struct AuthFile {
     pub(crate) role: BTreeMap<String, Role>,
     pub(crate) who: BTreeMap<Spanned<String>, User>,
     pub(crate) issuer: BTreeMap<Spanned<String>, Issuer>,
+    pub(crate) prefix: BTreeMap<Spanned<String>, Prefix>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Prefix {
+    pub(crate) bytes: Option<Spanned<toml::Value>>,
+    pub(crate) keys: Option<Spanned<toml::Value>>,
+    pub(crate) audit: Option<bool>,
 }
 
 #[derive(Deserialize, Default)]
@@ -22,6 +31,10 @@ pub(crate) struct AuthFile {
 pub(crate) struct Role {
     pub(crate) read: Texts,
     pub(crate) write: Texts,
+    pub(crate) own: Texts,
+    /// True if `read` and `write` may name keys of teams whose prefixes come from claims.
+    pub(crate) guest: bool,
+    pub(crate) sessions: bool,
     pub(crate) status: bool,
     pub(crate) metrics: bool,
     pub(crate) backup: bool,

@@ -1,10 +1,9 @@
 //! Per-user rate and connection limits, and fair sharing of in-flight requests. Limits apply per process.
 
+use crate::counters::Counters;
 use crate::rejection::Rejection;
 use crate::user::ANYONE;
-use parking_lot::Mutex;
 use scatter_protocol::admission::Limiter;
-use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,10 +13,6 @@ use std::time::{Duration, Instant};
 /// The maximum number of usage accounts (per-user counters) in the cache. If a user's account is evicted, that user's
 /// recorded usage restarts from zero.
 const MAX_ACCOUNTS: usize = 16_384;
-
-/// The maximum number of users with a request counter of their own. Later users share that of [`OTHERS`].
-const MAX_COUNTED_USERS: usize = 256;
-const OTHERS: &str = "(others)";
 
 /// The burst allowance. A user may consume at once as much as a rate limit allows over this duration.
 const BURST: Duration = Duration::from_secs(1);
@@ -48,10 +43,10 @@ impl Limits {
     }
 }
 
-/// The usage accounts of all users. An account survives a reload of the auth file if its limits are unchanged.
+/// The usage accounts of all users. An account survives a reload of the auth file if its team and limits are the same.
 pub(crate) struct Accounts {
-    accounts: quick_cache::sync::Cache<(String, Limits), Arc<Account>>,
-    requests: Mutex<BTreeMap<String, Arc<AtomicU64>>>,
+    accounts: quick_cache::sync::Cache<(String, String, Limits), Arc<Account>>,
+    pub(crate) counters: Counters,
     load: Arc<Load>,
 }
 
@@ -88,29 +83,19 @@ pub(crate) struct Account {
 impl Accounts {
     pub(crate) fn new(maximum_in_flight: usize) -> Self {
         let load = Load { half: maximum_in_flight / 2, requests: 0.into(), callers: 0.into() };
-        let requests = Mutex::new(BTreeMap::from([(OTHERS.to_owned(), Arc::default())]));
-        Self { accounts: quick_cache::sync::Cache::new(MAX_ACCOUNTS), requests, load: Arc::new(load) }
+        let accounts = quick_cache::sync::Cache::new(MAX_ACCOUNTS);
+        Self { accounts, counters: Counters::default(), load: Arc::new(load) }
     }
 
-    pub(crate) fn requests_by_user(&self) -> Vec<(String, u64)> {
-        self.requests.lock().iter().map(|(user, count)| (user.clone(), count.load(Relaxed))).collect()
-    }
-
-    fn request_counter(&self, account: &str) -> Arc<AtomicU64> {
+    pub(crate) fn account(&self, name: &str, team: &str, limits: Limits) -> Arc<Account> {
         // Anonymous clients have one account per address.
-        let user = account.split(" at ").next().filter(|user| *user == ANYONE).unwrap_or(account);
-        let mut counters = self.requests.lock();
-        let has_room = counters.len() <= MAX_COUNTED_USERS || counters.contains_key(user);
-        counters.entry(if has_room { user } else { OTHERS }.to_owned()).or_default().clone()
-    }
-
-    pub(crate) fn account(&self, name: &str, limits: Limits) -> Arc<Account> {
+        let user = name.split(" at ").next().filter(|user| *user == ANYONE).unwrap_or(name);
         let open = || {
             Ok::<_, std::convert::Infallible>(Arc::new(Account {
                 name: name.to_owned(),
                 limits,
                 opened: Instant::now(),
-                requests: self.request_counter(name),
+                requests: self.counters.requests_of(user, team),
                 covered_until: 0.into(),
                 requests_until: 0.into(),
                 keep_alives_until: 0.into(),
@@ -120,7 +105,7 @@ impl Accounts {
                 load: self.load.clone(),
             }))
         };
-        let Ok(account) = self.accounts.get_or_insert_with(&(name.to_owned(), limits), open);
+        let Ok(account) = self.accounts.get_or_insert_with(&(name.to_owned(), team.to_owned(), limits), open);
         account
     }
 }
@@ -268,22 +253,24 @@ impl BandwidthMeter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counters::MAX_COUNTED;
+    use std::collections::BTreeMap;
 
     #[test]
     fn requests_are_counted_for_a_bounded_number_of_users() {
         let accounts = Accounts::new(16);
         for name in (0..1000).flat_map(|number| [format!("{ANYONE} at ::{number}"), format!("user {number}")]) {
-            accounts.account(&name, Limits::default()).charge_requests(2);
+            accounts.account(&name, "team", Limits::default()).charge_requests(2);
         }
-        let counts = BTreeMap::from_iter(accounts.requests_by_user());
-        assert_eq!((counts.len(), counts[ANYONE], counts["user 0"]), (MAX_COUNTED_USERS + 1, 2000, 2));
+        let counts = BTreeMap::from_iter(accounts.counters.requests_by_user());
+        assert_eq!((counts.len(), counts[ANYONE], counts["user 0"]), (MAX_COUNTED + 1, 2000, 2));
         assert_eq!(counts.values().sum::<u64>(), 4000);
     }
 
     #[test]
     fn keep_alives_have_their_own_request_rate() {
         let limits = Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() };
-        let account = Accounts::new(100).account("a", limits);
+        let account = Accounts::new(100).account("a", "team", limits);
         account.charge_requests(1000);
         assert!(account.admit().is_err() && account.admit_keep_alive().is_ok());
         assert!((0..1000).any(|_| account.admit_keep_alive().is_err()));
@@ -293,7 +280,7 @@ mod tests {
     fn greedy_user_leaves_capacity_for_others() {
         let accounts = Accounts::new(16);
         let all_of = |name| {
-            let account = accounts.account(name, Limits::default());
+            let account = accounts.account(name, "team", Limits::default());
             std::iter::from_fn(move || account.acquire_request(false).ok()).take(100).collect::<Vec<_>>()
         };
         let greedy = all_of("greedy");
@@ -307,7 +294,7 @@ mod tests {
     fn releases_have_a_bounded_reserve_even_after_the_share_has_shrunk() {
         let accounts = Accounts::new(64);
         let all_of = |name, is_release| {
-            let account = accounts.account(name, Limits::default());
+            let account = accounts.account(name, "team", Limits::default());
             std::iter::from_fn(move || account.acquire_request(is_release).ok()).take(100).collect::<Vec<_>>()
         };
         let first = all_of("first", false);
@@ -319,7 +306,7 @@ mod tests {
     #[test]
     fn charged_requests_delay_later_ones() {
         let limits = Limits { requests_per_second: NonZeroU32::new(10), ..Limits::default() };
-        let account = Accounts::new(16).account("a", limits);
+        let account = Accounts::new(16).account("a", "team", limits);
         assert!((0..10).all(|_| account.admit().is_ok()), "the burst is one second's worth");
         account.charge_requests(10_000);
         let wait = account.admit().expect_err("over the limit").retry_after.expect("a delay");
@@ -331,10 +318,16 @@ mod tests {
         let accounts = Accounts::new(16);
         let limits =
             Limits { bytes_per_second: NonZeroU64::new(1), connections: NonZeroU32::new(1), ..Limits::default() };
-        let account = accounts.account("a", limits);
+        let account = accounts.account("a", "team", limits);
         let permit = account.acquire_connection().expect("below the limit");
         assert!(
-            accounts.account("a", limits).acquire_connection().err().expect("full").text.contains("`connections` of 1")
+            accounts
+                .account("a", "team", limits)
+                .acquire_connection()
+                .err()
+                .expect("full")
+                .text
+                .contains("`connections` of 1")
         );
         drop(permit);
         assert!(account.acquire_connection().is_ok() && account.admit().is_ok());
@@ -343,7 +336,8 @@ mod tests {
         assert!(
             rejection.text.contains("`bytes_per_second`") && rejection.retry_after > Some(Duration::from_secs(90_000))
         );
-        let account = accounts.account("b", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
+        let account =
+            accounts.account("b", "team", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
         let rejection = std::iter::repeat_with(|| account.admit()).take(1000).find_map(Result::err).expect("a refusal");
         assert!(rejection.text.contains("`requests_per_second` of 1") && rejection.retry_after.is_some());
     }

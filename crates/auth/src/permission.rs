@@ -106,6 +106,8 @@ pub enum Permission<'a> {
     Backup,
     /// Permission to raise the version floor.
     Restore,
+    /// Permission to list, inspect and end the sessions of all users.
+    Sessions,
     /// Granted only to the certificates of nodes. No role in the auth file includes it.
     Node,
 }
@@ -160,6 +162,7 @@ impl fmt::Display for Permission<'_> {
             Self::Metrics => f.write_str("see the metrics"),
             Self::Backup => f.write_str("take backups (requires a role with `backup = true`)"),
             Self::Restore => f.write_str("restore backups (requires a role with `restore = true`)"),
+            Self::Sessions => f.write_str("see the sessions of others (requires a role with `sessions = true`)"),
             Self::AdminOperation(operation) => write!(f, "run the admin operation {}", operation.name()),
         }
     }

@@ -3,8 +3,11 @@
 use crate::file::{self, AuthFile};
 use crate::issuer;
 use crate::limits::Limits;
+use crate::ownership::{self, Fillers};
 use crate::permission::{AdminOperation, Permission};
+use crate::prefixes::Prefixes;
 use crate::role::{Pattern, Role};
+use crate::template::Template;
 use crate::time;
 use crate::token::{self, Hash};
 use crate::user::{ANYONE, Entry, User};
@@ -33,17 +36,19 @@ pub struct Policy {
     certificates: HashMap<String, Arc<Entry>>,
     claims: Vec<Claims>,
     pub(crate) issuers: BTreeMap<String, file::Issuer>,
+    fillers: Fillers,
+    pub(crate) prefixes: Arc<Prefixes>,
 }
 
 /// A byte offset in the auth file and an error message.
-type ParseError = (usize, String);
+pub(crate) type ParseError = (usize, String);
 
-fn error_at<T>(place: &Spanned<T>, error: impl Into<String>) -> ParseError {
+pub(crate) fn error_at<T>(place: &Spanned<T>, error: impl Into<String>) -> ParseError {
     (place.span().start, error.into())
 }
 
 impl Policy {
-    /// Reads and validates an auth file.
+    /// Reads and validates an auth file. A file with `[prefix]` entries needs no users.
     pub fn read(setting: Option<&'static str>, path: &Path) -> Result<Self, FileError> {
         let bytes = FileError::read(setting, path)?;
         let located = |(offset, error): ParseError| {
@@ -53,22 +58,26 @@ impl Policy {
         let text =
             std::str::from_utf8(&bytes).map_err(|error| located((error.valid_up_to(), "it is not UTF-8".into())))?;
         let policy = Self::parse(text).map_err(located)?;
-        if policy.entries.is_empty() {
-            // Reject a file that defines no users. An editor that saves in place briefly leaves the file empty, and
-            // loading it at that moment would lock out all users.
-            return Err(FileError::new(
-                setting,
-                path,
-                "it has no `[who.NAME]` entry, so all requests would be rejected",
-            ));
+        if policy.prefixes.is_empty() {
+            // An editor that saves in place briefly leaves the file empty. Loading it at that moment would lock out all
+            // users, and lift all quotas.
+            policy.require_users(setting, path)?;
         }
         Ok(policy)
+    }
+
+    /// Rejects a file without users.
+    pub(crate) fn require_users(&self, setting: Option<&'static str>, path: &Path) -> Result<(), FileError> {
+        let problem = "it has no `[who.NAME]` entry, so all requests would be rejected";
+        if self.entries.is_empty() { Err(FileError::new(setting, path, problem)) } else { Ok(()) }
     }
 
     fn parse(text: &str) -> Result<Self, ParseError> {
         let raw: AuthFile = toml::from_str(text)
             .map_err(|error| (error.span().map_or(0, |span| span.start), redact_quoted(error.message())))?;
-        let mut policy = Self { hash: token::hash(text.as_bytes()), ..Self::default() };
+        let prefixes = Arc::new(Prefixes::parse(&raw.prefix)?);
+        let mut policy = Self { hash: token::hash(text.as_bytes()), prefixes, ..Self::default() };
+        ownership::check_roles(&raw.role)?;
         for (name, issuer) in raw.issuer {
             issuer::check(&issuer).map_err(|error| error_at(&name, error))?;
             policy.issuers.insert(name.into_inner(), issuer);
@@ -119,12 +128,19 @@ impl Policy {
                 return Err(error_at(name, "this certificate name is empty or appears twice"));
             }
         }
+        let mut filler = None;
         if let Some(jwt) = &jwt {
             let mut wanted = jwt.get_ref().clone();
             let issuer = wanted.remove("issuer").and_then(|name| name.as_str().map(str::to_owned));
             let issuer = issuer.filter(|name| self.issuers.contains_key(name));
             let issuer = issuer.ok_or_else(|| error_at(jwt, "`jwt.issuer` must name an `[issuer.NAME]` section"))?;
+            filler = Some(issuer.clone());
             self.claims.push(Claims { issuer, wanted, entry: entry.clone() });
+        }
+        for (role, name) in entry.roles.iter().zip(&named) {
+            for template in &role.templates {
+                self.fillers.add(template, filler.as_deref()).map_err(|error| error_at(name, error))?;
+            }
         }
         self.entries.insert(entry.name.clone(), entry);
         Ok(())
@@ -144,6 +160,12 @@ impl Policy {
             rule.issuer == issuer && rule.wanted.iter().all(|(name, wanted)| has_claim(claims, name, wanted))
         };
         self.claims.iter().filter(fits).map(|rule| &*rule.entry).collect()
+    }
+
+    /// Returns the `[prefix]` entries.
+    #[must_use]
+    pub fn prefixes(&self) -> &Prefixes {
+        &self.prefixes
     }
 
     /// Returns the SHA-256 hash of the file in hexadecimal.
@@ -223,12 +245,12 @@ fn redact_quoted(message: &str) -> String {
 }
 
 fn role(name: String, raw: file::Role) -> Result<Role, ParseError> {
-    let file::Role { read, write, status, metrics, backup, restore, orders: named } = raw;
+    let file::Role { read, write, own, guest: _, sessions, status, metrics, backup, restore, orders: named } = raw;
     let patterns = |texts: Vec<Spanned<String>>| {
         texts
             .iter()
             .map(|text| Pattern::new(text.get_ref()).map_err(|error| error_at(text, error)))
-            .collect::<Result<_, _>>()
+            .collect::<Result<Vec<_>, _>>()
     };
     let mut orders = Vec::new();
     for operation in &named {
@@ -240,5 +262,16 @@ fn role(name: String, raw: file::Role) -> Result<Role, ParseError> {
             name => orders.push(AdminOperation::from_name(name).map_err(|error| error_at(operation, error))?),
         }
     }
-    Ok(Role { name, read: patterns(read)?, write: patterns(write)?, status, metrics, backup, restore, orders })
+    let (read, write) = (patterns(read)?, patterns(write)?);
+    let mut role = Role { name, read, write, sessions, status, metrics, backup, restore, orders, ..Role::default() };
+    for text in &own {
+        match Template::parse(text.get_ref()).map_err(|error| error_at(text, error))? {
+            Some(template) => role.templates.push(template),
+            None => {
+                role.own(text.get_ref());
+                role.team.get_or_insert_with(|| text.get_ref().clone());
+            }
+        }
+    }
+    Ok(role)
 }

@@ -1,7 +1,9 @@
 //! Roles: named sets of permissions. There are no deny rules, so the order of rules does not matter.
 
 use crate::permission::{AdminOperation, Keys, Permission};
+use crate::template::Template;
 use scatter_tls::Program;
+use serde_json::{Map, Value};
 
 /// The maximum number of a role's patterns listed in an error message.
 const MAX_LISTED_PATTERNS: usize = 8;
@@ -22,15 +24,24 @@ impl Pattern {
         Ok(Self(text.to_owned()))
     }
 
-    fn prefix(&self) -> Option<&[u8]> {
+    /// Wraps a prefix that ends in `/` and has no `*`.
+    pub(crate) const fn of_prefix(prefix: String) -> Self {
+        Self(prefix)
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.0
+    }
+
+    pub(crate) fn prefix(&self) -> Option<&[u8]> {
         self.0.strip_suffix('*').or(self.0.ends_with('/').then_some(&self.0)).map(str::as_bytes)
     }
 
-    fn matches(&self, key: &[u8]) -> bool {
+    pub(crate) fn matches(&self, key: &[u8]) -> bool {
         self.prefix().map_or(self.0.as_bytes() == key, |prefix| key.starts_with(prefix))
     }
 
-    /// Returns the inclusive start and the exclusive end of the keys. The pattern must not be `*`.
+    /// Returns the inclusive start and the exclusive end of the keys. The result is meaningless for `*`.
     pub(crate) fn range(&self) -> (Vec<u8>, Vec<u8>) {
         match self.prefix() {
             // `last + 1` cannot overflow, because UTF-8 never contains the byte 0xff.
@@ -54,6 +65,11 @@ pub(crate) struct Role {
     pub(crate) name: String,
     pub(crate) read: Vec<Pattern>,
     pub(crate) write: Vec<Pattern>,
+    /// The first prefix in `own` without a placeholder.
+    pub(crate) team: Option<String>,
+    /// The prefixes in `own` whose placeholder no claim has filled. They grant nothing.
+    pub(crate) templates: Vec<Template>,
+    pub(crate) sessions: bool,
     pub(crate) status: bool,
     pub(crate) metrics: bool,
     pub(crate) backup: bool,
@@ -69,6 +85,9 @@ impl Role {
             name,
             read: all.clone(),
             write: all,
+            team: None,
+            templates: Vec::new(),
+            sessions: true,
             status: true,
             metrics: true,
             backup: true,
@@ -88,6 +107,27 @@ impl Role {
         }
     }
 
+    /// Grants reads and writes below `prefix`.
+    pub(crate) fn own(&mut self, prefix: &str) {
+        self.read.push(Pattern::of_prefix(prefix.to_owned()));
+        self.write.push(Pattern::of_prefix(prefix.to_owned()));
+    }
+
+    /// Fills the templates from the claims of a JWT. Returns the first resulting prefix.
+    pub(crate) fn fill(&mut self, claims: &Map<String, Value>) -> Option<String> {
+        let mut first = None;
+        for template in std::mem::take(&mut self.templates) {
+            match template.fill(claims) {
+                Some(prefix) => {
+                    self.own(&prefix);
+                    first.get_or_insert(prefix);
+                }
+                None => self.templates.push(template),
+            }
+        }
+        first
+    }
+
     pub(crate) fn allows(&self, permission: Permission<'_>) -> bool {
         match permission {
             Permission::Public | Permission::Authenticated | Permission::Node => false,
@@ -102,6 +142,7 @@ impl Role {
             Permission::Metrics => self.metrics,
             Permission::Backup => self.backup,
             Permission::Restore => self.restore,
+            Permission::Sessions => self.sessions,
             Permission::AdminOperation(operation) => self.orders.contains(&operation),
         }
     }
@@ -126,6 +167,7 @@ impl Role {
             Permission::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
             Permission::Backup => ("takes", Vec::from_iter(self.backup.then_some("backups"))),
             Permission::Restore => ("restores", Vec::from_iter(self.restore.then_some("backups"))),
+            Permission::Sessions => ("manages", Vec::from_iter(self.sessions.then_some("all sessions"))),
             Permission::Public | Permission::Authenticated | Permission::Node => return None,
         };
         let more = if names.len() > MAX_LISTED_PATTERNS { " and more" } else { "" };

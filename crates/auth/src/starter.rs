@@ -24,6 +24,7 @@ status = true
 orders = ["*", "recover"]
 backup = true
 restore = true
+sessions = true
 
 [role.scrape]
 metrics = true

@@ -1,13 +1,27 @@
 //! Users, with the roles and limits from their entries in the auth file.
 
 use crate::limits::Limits;
-use crate::permission::Permission;
+use crate::permission::{Keys, Permission};
 use crate::rejection::{Rejection, RejectionKind};
-use crate::role::Role;
+use crate::role::{Pattern, Role};
+use crate::token;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The name of the entry for anonymous clients. Authenticated users also get its roles.
 pub const ANYONE: &str = "anyone";
+
+/// The longest owner that a session can store.
+const MAX_OWNER_BYTES: usize = 256;
+
+/// Returns the owner that the sessions of the user `name` store. A long name is replaced by its hash.
+#[must_use]
+pub fn session_owner(name: &str) -> Vec<u8> {
+    let name = name.as_bytes();
+    // No name equals a hashed one, because UTF-8 never contains the byte 0xff.
+    if name.len() > MAX_OWNER_BYTES { [&[0xff], &token::hash(name)[..]].concat() } else { name.to_vec() }
+}
 
 /// A user entry, `[who.NAME]` in the auth file.
 #[derive(Debug, Default)]
@@ -27,6 +41,8 @@ pub(crate) struct User {
     pub(crate) is_node: bool,
     pub(crate) roles: Vec<Arc<Role>>,
     pub(crate) limits: Limits,
+    /// The first prefix that the user's claims have given. All users with this prefix share their limits.
+    pub(crate) derived_prefix: Option<String>,
     /// The Unix time in seconds at which the credential expires.
     pub(crate) expires_at: Option<u64>,
     /// The error if the credential is invalid. Such a user does not even get the roles of anonymous clients (`anyone`),
@@ -45,6 +61,43 @@ impl User {
         let limits = entries.iter().map(|entry| entry.limits).reduce(Limits::wider);
         let limits = limits.or(anyone.map(|entry| entry.limits)).unwrap_or_default();
         Self { name: name.to_owned(), is_authenticated: name != ANYONE, roles, limits, ..Self::default() }
+    }
+
+    /// Adds the prefixes that the roles derive from the claims of the user's JWT.
+    pub(crate) fn with_claims(mut self, claims: &Map<String, Value>) -> Self {
+        for role in self.roles.iter_mut().filter(|role| !role.templates.is_empty()) {
+            let prefix = Arc::make_mut(role).fill(claims);
+            self.derived_prefix = self.derived_prefix.take().or(prefix);
+        }
+        self
+    }
+
+    /// Returns the name under which limits apply.
+    pub(crate) fn account_name(&self) -> &str {
+        self.derived_prefix.as_ref().unwrap_or(&self.name)
+    }
+
+    /// Returns the label of the user's team in metrics.
+    pub(crate) fn team(&self) -> &str {
+        let owned = || self.roles.iter().find_map(|role| role.team.as_ref());
+        self.derived_prefix.as_ref().or_else(owned).unwrap_or(&self.name)
+    }
+
+    /// Lists the user's patterns for `GET /v1/auth`. The pattern `*` is the empty prefix.
+    pub(crate) fn describe_patterns(&self) -> Value {
+        let patterns = self.roles.iter().flat_map(|role| role.read.iter().chain(&role.write));
+        let patterns = patterns.map(|it| ((it.text().trim_end_matches('*'), it.prefix().is_none()), it));
+        let describe = |((prefix, is_key), pattern): ((&str, bool), &Pattern)| {
+            let (from, to) = pattern.range();
+            let keys = if prefix.is_empty() { Keys::All } else { Keys::Between(&from, &to) };
+            let (read, write) = (self.may(Permission::List(keys)), self.may(Permission::WriteRange(keys)));
+            let mut row = json!({ "prefix": prefix, "read": read, "write": write });
+            if is_key {
+                row["single_key"] = true.into();
+            }
+            row
+        };
+        BTreeMap::from_iter(patterns).into_iter().map(describe).collect()
     }
 
     pub(crate) fn with_role(name: &str, role: Role) -> Self {
@@ -74,7 +127,11 @@ impl User {
                 "an anonymous client may not {permission}; send `Authorization: Bearer TOKEN`"
             ));
         }
-        let rules: Vec<String> = self.roles.iter().filter_map(|role| role.describe_rule(permission)).collect();
+        let mut rules: Vec<String> = self.roles.iter().filter_map(|role| role.describe_rule(permission)).collect();
+        rules.extend(self.roles.iter().filter_map(|role| {
+            let template = role.templates.first()?;
+            Some(format!("{} owns {template} only if that claim is a string without `/` or `*`", role.name))
+        }));
         let rules = if rules.is_empty() {
             "the user's roles grant no permission of this kind".to_owned()
         } else {

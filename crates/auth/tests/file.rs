@@ -6,13 +6,13 @@ use scatter_auth::{AdminOperation, Auth, AuthSettings, Credentials, Mode, Permis
 use scatter_tls::{Peer, Program};
 use tempfile::NamedTempFile;
 
-fn file(text: &str) -> NamedTempFile {
+pub(crate) fn file(text: &str) -> NamedTempFile {
     let file = NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
     file
 }
 
-fn load(mode: Mode, file: &NamedTempFile) -> Auth {
+pub(crate) fn load(mode: Mode, file: &NamedTempFile) -> Auth {
     Auth::load(&AuthSettings { mode, file: file.path().to_owned(), ..AuthSettings::default() }).unwrap()
 }
 

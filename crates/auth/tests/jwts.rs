@@ -303,3 +303,27 @@ async fn key_limits_its_purpose_and_algorithm() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_claim_gives_a_team_its_own_prefix_and_rate_limit() {
+    let fixture = Fixture::new().await;
+    let team = "\n[role.team]\nown = ['ns-{kubernetes.io/namespace}/']\n\
+        [who.pods]\nroles = ['team']\njwt = { issuer = 'own' }\nrequests_per_second = 1";
+    std::fs::write(&fixture.file, std::fs::read_to_string(&fixture.file).unwrap() + team).unwrap();
+    fixture.auth.reload().unwrap();
+    let pod = |subject: &str, namespace: Value| {
+        let claims = claims(json!({ "sub": subject, "groups": null, "kubernetes.io": { "namespace": namespace } }));
+        fixture.caller(&signed(&fixture.key, "1", &claims))
+    };
+    let shop = pod("web", "shop".into());
+    assert_eq!(shop.describe()["prefixes"], json!([{ "prefix": "ns-shop/", "read": true, "write": true }]));
+    assert!(shop.may(Permission::Write(b"ns-shop/a")) && !shop.may(Permission::Read(b"ns-shop2/a")));
+    shop.charge_requests(10_000);
+    assert!(pod("worker", "shop".into()).admit(true).is_err() && pod("web", "search".into()).admit(true).is_ok());
+    let texts = ["", "shop/a", "/", "*", "sh*", ".", "..", "a\0", &"a".repeat(257)].map(Value::from);
+    for invalid in texts.into_iter().chain([json!(7), json!(["shop"]), json!({}), json!(true), Value::Null]) {
+        assert!(!pod("web", invalid.clone()).may(Permission::SomeKey), "{invalid}");
+    }
+    let flat = claims(json!({ "kubernetes.io/namespace": "flat" }));
+    assert!(fixture.caller(&signed(&fixture.key, "1", &flat)).may(Permission::Write(b"ns-flat/a")));
+}
