@@ -4,7 +4,7 @@ pub mod adapter;
 mod range;
 
 use crate::audit_note::audit_note;
-use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, WriteReply, WriteRequest};
+use crate::backend::{Backend, Consistency, ReadReply, ReadRequest, WriteRequest};
 use crate::cuts::{CutOperation, Cuts};
 use crate::metrics::{ApiMetrics, RequestKind};
 use crate::outgoing::{Outgoing, reread_budget};
@@ -14,8 +14,10 @@ use crate::scan::{ScanQuery, Scans};
 use crate::sessions::{SessionOperation, check_bindings};
 use crate::settings::ApiSettings;
 use crate::txn::Transactions;
+use crate::usage;
 use crate::wait::{LongPoll, LongPollLimits};
 use crate::watch::Watches;
+use crate::writes::Writes;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Request, Response};
@@ -29,7 +31,7 @@ use scatter_service::http::{
     Body, BodyLimits, Budget, CommonHandler, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, WATCH_PATH,
     read_body, reject_content_encoding,
 };
-use scatter_service::{Problem, WriteOutcome};
+use scatter_service::{Kind, Problem};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,6 +43,8 @@ const KEY_PREFIX: &str = "/v1/kv/";
 const SCAN_PATH: &str = "/v1/kv";
 
 const TXN_PATH: &str = "/v1/txn";
+
+const USAGE_PATH: &str = "/v1/usage";
 
 /// The methods that single-key routes allow.
 const METHODS: &str = "GET, HEAD, PUT, DELETE, POST";
@@ -58,6 +62,7 @@ pub struct Api<B> {
     scans: Scans<B>,
     watches: Watches<B>,
     transactions: Transactions<B>,
+    writes: Writes<B>,
     long_polls: LongPollLimits,
     metrics: ApiMetrics,
     common: CommonHandler,
@@ -84,9 +89,17 @@ impl<B: Backend> Api<B> {
             "too many bytes of unsent replies are in memory (`api.maximum_buffered_bytes`)",
             metrics.reply_bytes.clone(),
         );
+        let writes = Writes::new(backend.clone(), &metrics);
         Self {
             scans: Scans::new(backend.clone(), settings, http, replies.clone(), common.shutdown().clone()),
-            transactions: Transactions::new(backend.clone(), settings, http, bodies.clone(), replies.clone()),
+            transactions: Transactions::new(
+                backend.clone(),
+                writes.clone(),
+                settings,
+                http,
+                bodies.clone(),
+                replies.clone(),
+            ),
             watches: Watches::with_metrics(
                 backend.clone(),
                 settings,
@@ -95,6 +108,7 @@ impl<B: Backend> Api<B> {
                 Some(metrics.clone()),
             ),
             long_polls: LongPollLimits::new(settings, http, common.shutdown().clone()),
+            writes,
             backend,
             settings: settings.clone(),
             body_idle: Duration::from_millis(http.body_idle_ms),
@@ -193,6 +207,13 @@ impl<B: Backend> Api<B> {
         let has_body = body.size_hint().lower() > 0;
         let not_allowed =
             |allowed| self.finish(RequestKind::Other, Err(wrong_method(&head, &caller, allowed)), started);
+        match (head.uri.path(), &head.method) {
+            (USAGE_PATH, &Method::GET) => {
+                return self.finish(RequestKind::Usage, self.usage(&head, &caller).await, started);
+            }
+            (USAGE_PATH, _) => return not_allowed("GET"),
+            _ => {}
+        }
         match SessionOperation::of(&head.method, head.uri.path()) {
             None => {}
             Some(Err(allowed)) => return not_allowed(allowed),
@@ -210,6 +231,20 @@ impl<B: Backend> Api<B> {
                 self.finish(operation.kind(), cuts.respond(operation, &head, has_body).await, started)
             }
         }
+    }
+
+    async fn usage(&self, head: &Parts, caller: &Caller) -> Result<Response<Body>, Problem> {
+        let document =
+            Box::pin(usage::describe(&self.backend, &self.settings, &self.scans.slots, head, caller)).await?;
+        let text = format!("{document}\n");
+        let memory =
+            (text.len() > SMALL_REPLY_BYTES).then(|| self.replies.acquire_now(caller, text.len())).transpose()?;
+        let mut response = reply::json(text.into());
+        if let Some(memory) = memory {
+            memory.start_transfer();
+            response.extensions_mut().insert(Arc::new(memory));
+        }
+        Ok(response)
     }
 
     /// Converts an error into a response, and records the request in the metrics.
@@ -258,7 +293,11 @@ impl<B: Backend> Api<B> {
             lease = Box::pin(self.charge(&mut answer, again, caller, &headers)).await?;
         }
         self.metrics.reads.increment(answer.path as usize);
+        let folder = answer.found.is_none().then(|| key_and_query(head).0).filter(|path| path.ends_with('/'));
         let mut response = reply::read(answer, consistency, &headers);
+        if let Some(path) = folder {
+            *response.body_mut() = absent_folder(path).document().into();
+        }
         if let Some(lease) = lease {
             response.extensions_mut().insert(lease);
         }
@@ -373,18 +412,14 @@ impl<B: Backend> Api<B> {
     ) -> Result<Response<Body>, Problem> {
         let is_idempotent = request.idempotency.is_some();
         let request = caller.authorize(WriteRequest { deadline: long_poll.deadline, ..request })?;
-        let mut lost = None;
         let stop = async {
             tokio::select! {
-                () = self.long_polls.closed() => {}
-                rejection = caller.permission_lost(Permission::Write(key.bytes())) => lost = Some(rejection.into()),
-                problem = long_poll.revoked() => lost = Some(problem),
+                () = self.long_polls.closed() => None,
+                rejection = caller.permission_lost(Permission::Write(key.bytes())) => Some(rejection.into()),
+                problem = long_poll.revoked() => Some(problem),
             }
         };
-        match (self.backend.write_when(request, long_poll.until, stop).await, lost) {
-            (Err(failure), Some(problem)) if failure.outcome == WriteOutcome::NotApplied => Err(problem),
-            (answer, _) => write_response(answer, is_idempotent),
-        }
+        Ok(reply::write(self.writes.write_when(caller, request, long_poll.until, stop).await?, is_idempotent))
     }
 
     async fn delete(&self, head: &Parts, caller: &Caller, started: Instant) -> Result<Response<Body>, Problem> {
@@ -414,17 +449,17 @@ impl<B: Backend> Api<B> {
     ) -> Result<Response<Body>, Problem> {
         let is_idempotent = request.idempotency.is_some();
         while !others.is_empty() {
-            let answer = self.backend.write(caller.authorize(request.clone())?.in_job(is_job)).await;
-            let is_current = |version: &Version| match &answer {
-                Ok(WriteReply { outcome: Outcome::ConditionFailed { current, .. }, .. }) => *current == Some(*version),
+            let answer = self.writes.write(caller, caller.authorize(request.clone())?.in_job(is_job)).await?;
+            let is_current = |version: &Version| match answer.outcome {
+                Outcome::ConditionFailed { current, .. } => current == Some(*version),
                 _ => false,
             };
-            let Some(at) = others.iter().position(is_current) else { return write_response(answer, is_idempotent) };
+            let Some(at) = others.iter().position(is_current) else { return Ok(reply::write(answer, is_idempotent)) };
             if let Operation::Put { condition, .. } | Operation::Delete { condition, .. } = &mut request.operation {
                 *condition = Condition::VersionIs { version: others.remove(at) };
             }
         }
-        write_response(self.backend.write(caller.authorize(request)?.in_job(is_job)).await, is_idempotent)
+        Ok(reply::write(self.writes.write(caller, caller.authorize(request)?.in_job(is_job)).await?, is_idempotent))
     }
 }
 
@@ -453,9 +488,9 @@ fn key_and_query(head: &Parts) -> (&str, Option<&str>) {
     request::key_and_query(head.uri.path().get(KEY_PREFIX.len()..).unwrap_or_default(), head.uri.query())
 }
 
-fn write_response(answer: Result<WriteReply, Failure>, is_idempotent: bool) -> Result<Response<Body>, Problem> {
-    match answer {
-        Ok(answer) => Ok(reply::write(answer, is_idempotent)),
-        Err(failure) => Err(reply::failure(failure, Access::Write { is_idempotent })),
-    }
+/// Returns the error for an absent key whose path ends in a slash, because the client may have expected a listing.
+fn absent_folder(path: &str) -> Problem {
+    let prefix = path.replace('&', "%26").replace('+', "%2B");
+    let detail = format!("the key does not exist; GET {SCAN_PATH}?prefix={prefix} lists the keys with this prefix");
+    Problem::new(Kind::KeyNotFound, detail)
 }

@@ -1,11 +1,11 @@
 //! The HTTP data API: single keys on `/v1/kv/{key}`, scans and prefix deletes on `/v1/kv`, transactions on `/v1/txn`,
-//! watches on `/v1/watch`, sessions on `/v1/sessions`, and snapshots for backups on `/v1/cuts`.
+//! watches on `/v1/watch`, sessions on `/v1/sessions`, usage on `/v1/usage`, and backups on `/v1/cuts`.
 //!
 //! [`Api`] handles a request in four steps:
 //!
 //! 1. `request` parses and validates the path, query and headers for a [`ReadRequest`] or [`WriteRequest`].
 //! 2. The request is authorized. `permissions` defines the permissions that each request needs.
-//! 3. A [`Backend`] executes the request.
+//! 3. A [`Backend`] executes the request. A write first passes the quotas and the auditing in `writes`.
 //! 4. `reply` converts the result into an HTTP response.
 
 mod audit_note;
@@ -26,8 +26,10 @@ mod sessions;
 mod settings;
 pub mod testing;
 mod txn;
+mod usage;
 mod wait;
 mod watch;
+mod writes;
 
 pub use backend::{
     Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, PutExtras, RangeRequest, ReadPath,
@@ -41,4 +43,5 @@ pub use permissions::{check_step_permissions, check_write_permissions};
 pub use put_options::PutOptions;
 pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};
+pub use usage::{PrefixUsage, QuotaList};
 pub use watch::Watches;

@@ -31,10 +31,11 @@ pub enum RequestKind {
     KeepAlive,
     /// Any other request about sessions.
     Session,
+    Usage,
 }
 
 impl RequestKind {
-    const NAMES: [&str; 15] = [
+    const NAMES: [&str; 16] = [
         "get",
         "head",
         "put",
@@ -50,6 +51,7 @@ impl RequestKind {
         "watch",
         "keep_alive",
         "session",
+        "usage",
     ];
 }
 
@@ -67,7 +69,7 @@ impl From<&Method> for RequestKind {
 }
 
 /// The statuses that have their own counter. All other statuses share the last counter.
-const STATUSES: [(u16, &str); 22] = [
+const STATUSES: [(u16, &str); 23] = [
     (200, "200"),
     (201, "201"),
     (204, "204"),
@@ -89,6 +91,8 @@ const STATUSES: [(u16, &str); 22] = [
     (500, "500"),
     (503, "503"),
     (504, "504"),
+    // Alerts and dashboards count every status that begins with 5 as a server error.
+    (507, "over_quota"),
     (0, "other"),
 ];
 
@@ -106,6 +110,7 @@ pub struct ApiMetrics {
     pub(crate) watchers: Arc<AtomicUsize>,
     pub(crate) watch_events: Counters,
     pub(crate) watch_resets: Counters,
+    pub(crate) measurements: Counters,
 }
 
 /// A guard that subtracts a number of bytes from a gauge when the guard is dropped.
@@ -161,7 +166,14 @@ impl ApiMetrics {
                 &[],
                 &[Vec::new()],
             )?,
+            measurements: Counters::new(
+                "scatter_quota_measurements_total",
+                "Measurements of prefixes for their storage quotas, by result.",
+                &["result"],
+                &[vec!["failed"], vec!["ok"]],
+            )?,
         };
+        registry.register(Box::new(metrics.measurements.clone()))?;
         registry.register(Box::new(metrics.requests.clone()))?;
         registry.register(Box::new(metrics.seconds.clone()))?;
         registry.register(Box::new(metrics.reads.clone()))?;

@@ -6,6 +6,7 @@ mod parts;
 mod scan;
 mod sessions;
 mod txn;
+mod usage;
 mod watch;
 
 pub use scan::scan_path;
@@ -28,7 +29,13 @@ pub fn openapi(program: &Program, more: &Value) -> Bytes {
     paths.extend(cuts::paths());
     paths.insert("/v1/watch".into(), watch_path());
     paths.extend(sessions::paths());
-    document(program, paths, more, &[&txn::schemas()[..], &cuts::schemas(), &sessions::schemas()].concat())
+    paths.insert("/v1/usage".into(), usage::path());
+    document(
+        program,
+        paths,
+        more,
+        &[&txn::schemas()[..], &cuts::schemas(), &sessions::schemas(), &usage::schemas()].concat(),
+    )
 }
 
 /// Returns the JSON document for a program without the data API. `more` maps additional paths to their path items.
@@ -142,6 +149,9 @@ fn problem_schema() -> Value {
             "deleted": { "type": "integer", "description": "For prefix deletes: the number of keys deleted so far." },
             "failed": { "type": "integer", "description": "For transactions: the index of the first false condition." },
             "group": { "type": "string", "description": "For backup and restore: the group that has failed." },
+            "prefix": { "type": "string", "description": "For storage quotas: the prefix that is full." },
+            "usage": usage::amount("For storage quotas: the latest measurement of the prefix."),
+            "limit": usage::amount("For storage quotas: the limits. A limit that is not set is null."),
             "request_id": { "type": "string", "description": "The value of the X-Request-Id header." },
         },
     })
@@ -161,13 +171,28 @@ fn service_paths() -> Map<String, Value> {
     };
     let (text, json) = (Some("text/plain"), Some("application/json"));
     let not_ready = problem(503, "The program cannot serve; the detail says why.");
+    let mut user = path("The current user's roles, prefixes, admin permissions and token expiry", json, None);
+    let pattern = json!({ "type": "object", "required": ["prefix", "read", "write"], "properties": {
+        "prefix": txn::text("A prefix from the user's roles. The empty prefix stands for all keys."),
+        "read": txn::boolean("True if the user may read all these keys."),
+        "write": txn::boolean("True if the user may write all these keys."),
+        "single_key": txn::boolean("Present and true if `prefix` is one key."),
+    } });
+    user["get"]["responses"]["200"]["content"]["application/json"]["schema"] = json!({
+        "type": "object",
+        "additionalProperties": true,
+        "properties": {
+            "prefixes": { "type": "array", "items": pattern },
+            "sessions": txn::boolean("True if the user may list and end the sessions of all users."),
+        },
+    });
     [
         ("/livez", path("Liveness check", text, None)),
         ("/readyz", path("Readiness check", text, Some(not_ready))),
         ("/metrics", path("Metrics in the Prometheus text format", text, None)),
         ("/version", path("The program's name, version and commit", json, None)),
         ("/openapi.json", path("This document", json, None)),
-        ("/v1/auth", path("The current user's roles, admin permissions and token expiry", json, None)),
+        ("/v1/auth", user),
     ]
     .into_iter()
     .map(|(path, item)| (path.to_owned(), item))

@@ -2,6 +2,7 @@
 
 mod cut;
 mod delete;
+mod folders;
 mod format;
 mod json;
 mod protobuf;
@@ -26,6 +27,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub(crate) use folders::Listing;
+pub use folders::{folder_of, skip_folder};
 pub(crate) use format::Format;
 pub(crate) use json::{BASE64, ROW_OVERHEAD_BYTES, Writer};
 pub(crate) use protobuf::SCHEMA;
@@ -104,6 +107,9 @@ impl<B: Backend> Scans<B> {
         let timeout = Headers::parse(headers)?.timeout(&self.settings)?;
         caller.precheck(Permission::List(query.rest.bounds().into()))?;
         let (format, consistency) = (Format::accepted(headers), query.consistency);
+        if query.folder_depth.is_some() && format != Format::Json {
+            return Err(malformed("a scan with `delimiter` returns only JSON; send `Accept: application/json`"));
+        }
         let (backend, slots, rereads) = (self.backend.clone(), self.slots.clone(), self.rereads.clone());
         let memory = Arc::new(self.replies.lease(&caller));
         let scan = ActiveScan { backend, caller, query, format, timeout, slots, rereads, memory: Arc::clone(&memory) };
@@ -164,7 +170,16 @@ impl<B: Backend> ActiveScan<B> {
         self.caller.throttle().await;
         let deadline = Instant::now() + self.timeout;
         let read = || async move {
-            let mut reply = self.read(rest, deadline).await?;
+            let (keys_only, limit) = (self.query.keys_only, self.query.limit.unwrap_or(query::DEFAULT_LIMIT));
+            if let Some(depth) = self.query.folder_depth {
+                let (listing, read) =
+                    (Listing { depth, limit, keys_only, deadline }, |scan, limit| self.read(scan, limit, deadline));
+                let (mut reply, folders) = Box::pin(listing.page(rest.clone(), read)).await?;
+                let cursor = reply.rest.as_ref().map(|rest| self.query.cursor(rest));
+                let bytes = json::listing(&std::mem::take(&mut reply.rows), Some(&folders), cursor.as_deref());
+                return Ok(Page::Encoded(bytes, reply));
+            }
+            let mut reply = self.read(rest.clone(), limit, deadline).await?;
             let bytes = self.query.encode(self.format, &std::mem::take(&mut reply.rows), reply.rest.as_ref());
             Ok(Page::Encoded(bytes, reply))
         };
@@ -172,10 +187,9 @@ impl<B: Backend> ActiveScan<B> {
         page.map_err(|problem| problem.with_cursor(self.query.cursor(rest)))
     }
 
-    async fn read(&self, rest: &Scan, deadline: Instant) -> Result<ScanReply, Problem> {
-        let ScanQuery { limit, keys_only, consistency, .. } = self.query;
-        let limit = limit.unwrap_or(query::DEFAULT_LIMIT);
-        let request = ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline };
+    async fn read(&self, scan: Scan, limit: u32, deadline: Instant) -> Result<ScanReply, Problem> {
+        let ScanQuery { keys_only, consistency, .. } = self.query;
+        let request = ScanRequest { scan, limit, keys_only, consistency, deadline };
         read_page(&self.backend, request, &self.caller, &self.slots.lease(&self.caller)).await
     }
 

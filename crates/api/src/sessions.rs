@@ -1,5 +1,9 @@
 //! The routes of sessions: `/v1/sessions` and `/v1/sessions/{id}`.
 
+mod operator;
+
+pub use operator::audit_ended_session;
+
 use crate::backend::{Backend, SessionAction, SessionReply, SessionRequest};
 use crate::metrics::RequestKind;
 use crate::reply::{self, Access};
@@ -9,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::request::Parts;
 use http::{Method, Response};
+use operator::Operator;
 use scatter_auth::{Caller, Permission};
 use scatter_protocol::ring::Position;
 use scatter_protocol::scan::Scan;
@@ -23,6 +28,8 @@ const DEFAULT_TTL: Duration = Duration::from_secs(15);
 
 /// The maximum number of sessions in a page. Such a page is too small to count against the budget for replies.
 pub(crate) const MAX_PAGE_SESSIONS: u32 = 500;
+
+const LIST_PARAMETERS: [&str; 4] = ["limit", "cursor", "all", "user"];
 
 /// An operation of these routes. The text is the ID of a session, not yet validated.
 #[derive(Clone, Copy)]
@@ -62,7 +69,10 @@ impl<'a> SessionOperation<'a> {
         caller: &Caller,
         has_body: bool,
     ) -> Result<Response<Body>, Problem> {
-        caller.precheck(Permission::AnyWrite)?;
+        let is_operator = caller.manages_sessions() && !matches!(self, Self::Create | Self::KeepAlive(_));
+        if !is_operator {
+            caller.precheck(Permission::AnyWrite)?;
+        }
         if has_body {
             return Err(malformed("this request takes no body; its parameters belong in the query"));
         }
@@ -74,13 +84,27 @@ impl<'a> SessionOperation<'a> {
         // A repeated creation is harmless too, because an unused session expires.
         let access = if head.method.is_safe() { Access::Read } else { Access::Write { is_idempotent: true } };
         let guard = Guard { backend, caller, deadline, access };
+        let (failed, json) = (|failure| reply::failure(failure, access), |it| reply::json(format!("{it}\n").into()));
+        let operator =
+            || caller.authorize(Permission::Sessions).map(|grant| Operator { backend, caller, grant, deadline });
         match action {
+            SessionAction::ListAll { from, limit } => {
+                let [.., user] = request::parameters(head.uri.query(), LIST_PARAMETERS)?;
+                let (rows, next) = operator()?.list(user.as_deref(), from, limit).await.map_err(failed)?;
+                return Ok(json(describe_page(rows, next)));
+            }
+            SessionAction::Inspect(id) if is_operator => {
+                return operator()?.inspect(id).await.map(json).map_err(failed);
+            }
+            SessionAction::End(id) if is_operator => {
+                return operator()?.end(id).await.map(|()| reply::no_content()).map_err(failed);
+            }
             SessionAction::End(id) => check_bindings(backend, caller, id, deadline).await?,
             SessionAction::KeepAlive(id) => guard.check_keep_alive(id).await?,
             _ => {}
         }
         let reply = backend.session(caller.authorize(SessionRequest { action, owner, deadline })?).await;
-        let document = match reply.map_err(|failure| reply::failure(failure, access))? {
+        let document = match reply.map_err(failed)? {
             SessionReply::Ended | SessionReply::Checked(_) | SessionReply::LookedUp(_) => {
                 return Ok(reply::no_content());
             }
@@ -92,9 +116,12 @@ impl<'a> SessionOperation<'a> {
                 document
             }
             SessionReply::Found(session) => describe(&session),
-            SessionReply::Page(page) => describe_page(guard.visible(page).await?),
+            SessionReply::Page(page) => {
+                let SessionPage { sessions, next } = guard.visible(page).await?;
+                describe_page(sessions.iter().map(describe).collect(), next)
+            }
         };
-        Ok(reply::json(format!("{document}\n").into_bytes()))
+        Ok(json(document))
     }
 
     fn action(self, query: Option<&str>, caller: &Caller) -> Result<SessionAction, Problem> {
@@ -106,10 +133,11 @@ impl<'a> SessionOperation<'a> {
                 SessionAction::Create { ttl: ttl.as_deref().map_or(Ok(DEFAULT_TTL), parse_ttl)?, details }
             }
             Self::List => {
-                let [limit, cursor] = request::parameters(query, ["limit", "cursor"])?;
+                let [limit, cursor, all, user] = request::parameters(query, LIST_PARAMETERS)?;
                 let limit = limit.as_deref().map_or(Ok(MAX_PAGE_SESSIONS), request::parse_limit)?;
                 let from = cursor.as_deref().filter(|cursor| !cursor.is_empty()).map(parse_cursor).transpose()?;
-                SessionAction::List { from, limit: limit.min(MAX_PAGE_SESSIONS) }
+                let (limit, is_all) = (limit.min(MAX_PAGE_SESSIONS), request::flag("all", all)? || user.is_some());
+                if is_all { SessionAction::ListAll { from, limit } } else { SessionAction::List { from, limit } }
             }
             Self::Inspect(text) => SessionAction::Inspect(id(text)?),
             Self::KeepAlive(text) => SessionAction::KeepAlive(id(text)?),
@@ -218,8 +246,8 @@ fn describe(SessionInfo { id, owner: _, ttl_ms, remaining_ms, bindings }: &Sessi
     json!({ "id": id.to_string(), "ttl_ms": ttl_ms, "remaining_ms": remaining_ms, "bindings": bindings })
 }
 
-fn describe_page(SessionPage { sessions, next }: SessionPage) -> Value {
-    let mut document = json!({ "sessions": sessions.iter().map(describe).collect::<Value>() });
+fn describe_page(sessions: Vec<Value>, next: Option<Position>) -> Value {
+    let mut document = json!({ "sessions": sessions });
     if let Some(next) = next {
         document["cursor"] = URL_SAFE_NO_PAD.encode(Scan::all().cursor(&Scan::all().cut_at(next))).into();
     }

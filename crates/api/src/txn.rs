@@ -7,10 +7,11 @@ mod render;
 use crate::backend::{Backend, TxnRequest};
 use crate::metrics::ApiMetrics;
 use crate::outgoing::reread_budget;
-use crate::reply::{self, Access};
+use crate::reply;
 use crate::request::{self, Headers, malformed};
 use crate::sessions::check_bindings;
 use crate::settings::ApiSettings;
+use crate::writes::Writes;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Response, header};
@@ -18,7 +19,7 @@ use http_body::Body as HttpBody;
 use render::ReplyShape;
 use scatter_auth::{Authorized, Caller, Permission};
 use scatter_protocol::admission::{Demand, Priority};
-use scatter_protocol::txn::{Action, MAX_TRANSACTION_BYTES, OpResult, Transaction, TxnResult};
+use scatter_protocol::txn::{Action, MAX_TRANSACTION_BYTES, OpResult, Transaction};
 use scatter_service::http::{
     Body, BodyLimits, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES, SMALL_REQUEST_BYTES, read_body,
     reject_content_encoding,
@@ -36,6 +37,7 @@ type Rendered = (Vec<u8>, Option<Lease>);
 /// Runs transactions through a backend.
 pub(crate) struct Transactions<B> {
     backend: B,
+    writes: Writes<B>,
     settings: ApiSettings,
     body_idle: Duration,
     bodies: Budget,
@@ -47,13 +49,14 @@ impl<B: Backend> Transactions<B> {
     /// Creates the handler. `bodies` and `replies` are the memory budgets for request and response bodies.
     pub(crate) fn new(
         backend: B,
+        writes: Writes<B>,
         settings: &ApiSettings,
         http: &HttpSettings,
         bodies: Budget,
         replies: Budget,
     ) -> Self {
         let body_idle = Duration::from_millis(http.body_idle_ms);
-        Self { backend, settings: settings.clone(), body_idle, bodies, replies, rereads: reread_budget() }
+        Self { backend, writes, settings: settings.clone(), body_idle, bodies, replies, rereads: reread_budget() }
     }
 
     /// Handles `POST /v1/txn`. Any `Content-Type` is accepted, because the server has already rejected a browser's
@@ -132,7 +135,7 @@ impl<B: Backend> Transactions<B> {
             idempotency_key: headers.idempotency_key,
             deadline,
         })?;
-        let result = self.run(request).await.map_err(|problem| {
+        let result = self.writes.transact(&caller, request).await.map_err(|problem| {
             // The client sent no list of operations that an index could refer to.
             Problem { detail: problem.detail.trim_start_matches("then[0]: ").to_owned().into(), ..problem }
         })?;
@@ -153,7 +156,7 @@ impl<B: Backend> Transactions<B> {
     ) -> Result<Rendered, Problem> {
         let (mut reserved, mut reread) = (None, None);
         loop {
-            let json = shape.render(&self.run(request.clone()).await?)?;
+            let json = shape.render(&self.writes.transact(caller, request.clone()).await?)?;
             let length = json.len();
             if length <= SMALL_REPLY_BYTES {
                 return Ok((json, None));
@@ -184,18 +187,13 @@ impl<B: Backend> Transactions<B> {
             self.replies.lease(caller).reserve(readable, request.deadline.into()).await?;
         }
         let retryable = request.idempotency_key.is_some();
-        let json = shape.render(&self.run(request).await?)?;
+        let json = shape.render(&self.writes.transact(caller, request).await?)?;
         let memory = (json.len() > SMALL_REPLY_BYTES).then(|| self.replies.acquire_now(caller, json.len()));
         let memory = memory.transpose().map_err(|full| {
             let detail = format!("the transaction ran, but its result was dropped: {}", full.detail);
             Problem { retryable, ..Problem::new(Kind::OutcomeUnknown, detail) }.with_outcome(WriteOutcome::Unknown)
         })?;
         Ok((json, memory))
-    }
-
-    async fn run(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Problem> {
-        let is_idempotent = request.idempotency_key.is_some() || request.transaction.is_read_only();
-        self.backend.transact(request).await.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent }))
     }
 
     fn limits(&self, maximum_bytes: usize, deadline: Instant) -> BodyLimits {

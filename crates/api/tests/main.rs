@@ -5,5 +5,6 @@ mod coordination;
 mod cuts;
 mod openapi;
 mod slow_requests;
+mod teams;
 mod transactions;
 mod wire;

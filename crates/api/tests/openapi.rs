@@ -6,6 +6,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use scatter_api::testing::{InjectedResult, MemoryBackend};
 use scatter_api::{Api, ApiMetrics, ApiSettings, Failure, Reason, openapi};
+use scatter_auth::{Auth, AuthSettings};
 use scatter_protocol::command::Outcome;
 use scatter_protocol::types::Version;
 use scatter_protocol::watch::{Event, EventKind};
@@ -24,6 +25,7 @@ const STANDARD_HEADERS: [&str; 2] = ["content-type", "content-length"];
 struct Checker {
     api: Api<MemoryBackend>,
     memory: MemoryBackend,
+    auth: Auth,
     is_ready: Arc<AtomicBool>,
     document: Value,
     seen: BTreeSet<(String, String, String)>,
@@ -44,7 +46,7 @@ impl Checker {
         let settings = ApiSettings { maximum_value_bytes: 100, ..ApiSettings::default() };
         let api = Api::new(memory.clone(), &settings, &HttpSettings::default(), api_metrics, common);
         let document = serde_json::from_slice(&document).expect("JSON");
-        Self { api, memory, is_ready, document, seen: BTreeSet::new() }
+        Self { api, memory, auth: Auth::default(), is_ready, document, seen: BTreeSet::new() }
     }
 
     /// Sends a request and checks its reply against the document.
@@ -55,7 +57,7 @@ impl Checker {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(Bytes::from_static(body.as_bytes()))).expect("a request");
-        let response = self.api.respond(request, scatter_auth::Auth::default().peer(None, None)).await;
+        let response = self.api.respond(request, self.auth.peer(None, None)).await;
         self.check(method, target, &response);
         let (head, body) = response.into_parts();
         Response::from_parts(head, body.collect().await.expect("a body").to_bytes())
@@ -150,6 +152,7 @@ async fn server_conforms_to_the_openapi_document() {
     cuts(&mut checker).await;
     watches(&mut checker).await;
     sessions(&mut checker).await;
+    usage(&mut checker).await;
     for path in ["/livez", "/readyz", "/metrics", "/version", "/openapi.json", "/v1/auth"] {
         assert_eq!(checker.send(&format!("GET {path}"), &[], "").await.status(), 200);
     }
@@ -272,7 +275,7 @@ async fn transactions(checker: &mut Checker) {
     assert_eq!(checker.send(TXN, &[("content-encoding", "gzip")], BODY).await.status(), 415);
     let stalled = axum::body::Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>());
     let request = Request::post("/v1/txn").header("request-timeout", "1ms").body(stalled).expect("a request");
-    let response = checker.api.respond(request, scatter_auth::Auth::default().peer(None, None)).await;
+    let response = checker.api.respond(request, checker.auth.peer(None, None)).await;
     checker.check("POST", "/v1/txn", &response);
 }
 
@@ -353,6 +356,30 @@ async fn sessions(checker: &mut Checker) {
         assert_eq!(checker.send(&format!("{method} {path}"), &[], "").await.status(), 404);
     }
     checker.fail("PUT /v1/kv/a", &[(Reason::SessionNotFound, 404)]).await;
+}
+
+async fn usage(checker: &mut Checker) {
+    for line in ["GET /v1/usage", "GET /v1/usage?prefix=s/"] {
+        let reply: Value = serde_json::from_slice(checker.send(line, &[], "").await.body()).expect("JSON");
+        for field in reply.as_object().expect("an object").keys() {
+            assert!(checker.document["components"]["schemas"]["Usage"]["properties"][field].is_object(), "{field}");
+        }
+    }
+    for reason in [Reason::Malformed, Reason::Internal, Reason::Unavailable, Reason::Deadline] {
+        checker.memory.fail_usage(Some(Failure::rejected(reason, "a test")));
+        checker.send("GET /v1/usage", &[], "").await;
+    }
+    checker.memory.fail_usage(None);
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, "prefix.'s/'.keys = 1").expect("written");
+    checker.auth = Auth::load(&AuthSettings { file: file.path().into(), ..AuthSettings::default() }).expect("valid");
+    checker.send("PUT /v1/kv/s/0000", &[], "").await;
+    // The first write has started a measurement.
+    tokio::task::yield_now().await;
+    let txn = r#"{"then":[{"op":"put","key":"s/a","value":""}]}"#;
+    for (line, body) in [("PUT /v1/kv/s/a", ""), ("POST /v1/kv/s/a?add=1", ""), ("POST /v1/txn", txn)] {
+        assert_eq!(checker.send(line, &[], body).await.status(), 507, "{line}");
+    }
 }
 
 async fn scans(checker: &mut Checker) {

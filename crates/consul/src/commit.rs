@@ -5,7 +5,7 @@ use crate::memory::{Stop, json_bytes};
 use crate::plan::{Op, Ops, Plan, State, Verb, plan};
 use crate::routes::Call;
 use scatter_api::TxnRequest;
-use scatter_api::adapter::{RequestKind, malformed};
+use scatter_api::adapter::{Effect, RequestKind, WriteAudit, malformed};
 use scatter_auth::{Authorized, Permission};
 use scatter_protocol::attributes::Lifetime;
 use scatter_protocol::ring::Key;
@@ -26,9 +26,20 @@ impl Call<'_> {
         let grant = self.caller.authorize(Ops(ops))?;
         // Each operation counts as one request. Admission has already counted the first.
         self.caller.charge_requests(ops.len().saturating_sub(1));
+        let audit = WriteAudit::begin(&self.caller, ops.iter().filter_map(|op| Some((&op.key, op.verb.operation()?))));
+        let result = self.attempt_until_done(&grant).await;
+        audit.end(match &result {
+            Ok(plan) if plan.refusals.is_empty() => plan.version.map_or(Effect::Unchanged, Effect::Applied),
+            Ok(_) => Effect::ConditionFailed,
+            Err(problem) => problem.into(),
+        });
+        result
+    }
+
+    async fn attempt_until_done(&self, grant: &Authorized<Ops<'_>>) -> Result<Plan, Problem> {
         let mut backoff = FIRST_BACKOFF;
         loop {
-            if let Some(done) = self.with_memory(|| self.attempt(&grant, backoff > FIRST_BACKOFF)).await? {
+            if let Some(done) = self.with_memory(|| self.attempt(grant, backoff > FIRST_BACKOFF)).await? {
                 return Ok(done);
             }
             if Instant::now() + 2 * backoff >= self.deadline {
@@ -79,7 +90,8 @@ impl Call<'_> {
                 && ops.iter().filter(|op| op.key == *key).map(|op| op.verb).eq([Verb::Set])
         };
         let reread = Vec::from_iter(before.keys().filter(|key| has_results && is_relaxed(key)).cloned());
-        let release_tests = release_tests(&plan, &before);
+        let released = released(&plan, &before);
+        let (is_release, release_tests) = (released.is_some(), release_tests(&released.unwrap_or_default()));
         let conditions = before.into_iter().map(|(key, entry)| match entry {
             _ if is_relaxed(&key) => (key, Test::Meta { meta: entry.unwrap_or_default().meta }),
             Some(entry) => (key, Test::Version { version: entry.modified.unwrap_or_default() }),
@@ -87,7 +99,7 @@ impl Call<'_> {
         });
         let conditions = conditions.chain(release_tests).collect();
         let then = reread.iter().map(|key| (key.clone(), Action::Get)).chain(std::mem::take(&mut plan.writes));
-        let result = match self.transact(grant, conditions, then.collect()).await {
+        let result = match self.commit(grant, conditions, then.collect(), is_release).await {
             Ok(result) if result.failed.is_some() => return Ok(None),
             // The next attempt reports the session as invalid.
             Err(Problem { kind: Kind::SessionNotFound, outcome: Some(WriteOutcome::NotApplied), .. }) => {
@@ -95,6 +107,7 @@ impl Call<'_> {
             }
             result => result?,
         };
+        plan.version = result.version;
         let replaced: State = reread.into_iter().zip(result.results.into_iter().map(entry)).collect();
         for (key, entry) in &mut plan.results {
             if let Some(old) = replaced.get(key) {
@@ -163,6 +176,16 @@ impl Call<'_> {
         conditions: Vec<(Key, Test)>,
         then: Vec<(Key, Action)>,
     ) -> Result<TxnResult, Problem> {
+        self.commit(grant, conditions, then, false).await
+    }
+
+    async fn commit<T>(
+        &self,
+        grant: &Authorized<T>,
+        conditions: Vec<(Key, Test)>,
+        then: Vec<(Key, Action)>,
+        is_release: bool,
+    ) -> Result<TxnResult, Problem> {
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
         transaction.validate().map_err(|error| match error {
             InvalidTransaction::TooLarge(_) => Problem::new(Kind::TooLarge, error.to_string()),
@@ -170,20 +193,30 @@ impl Call<'_> {
         })?;
         let (owner, deadline) = (self.caller.isolated_session_owner().into(), self.deadline);
         let request = grant.derive(TxnRequest { transaction, owner, idempotency_key: None, deadline });
-        self.host.transact(self.prioritized(request)).await
+        self.host.transact(self.prioritized(request), &self.caller, is_release).await
     }
 }
 
-/// Returns the conditions that let a plan run on full disks, if it only releases locks and deletes keys. The keys'
-/// versions imply them, but they show the leader how much the keys hold.
-fn release_tests(plan: &Plan, before: &State) -> Vec<(Key, Test)> {
-    let mut tests = Vec::new();
-    for (key, action) in plan.writes.iter().filter(|(_, action)| **action != Action::Delete) {
+/// The release of a lock: its key, the write, and the entry that the write replaces.
+type Release<'a> = (&'a Key, &'a Action, &'a Entry);
+
+/// Returns the releases of a plan that only releases locks and deletes keys. Storage quotas never refuse such a plan.
+fn released<'a>(plan: &'a Plan, before: &'a State) -> Option<Vec<Release<'a>>> {
+    let release = |(key, action): (&'a Key, &'a Action)| {
         let unbinds = matches!(action.lifetime(), Some(Lifetime::Unbound { .. }));
-        let held = before.get(key).and_then(Option::as_ref).filter(|entry| entry.session.is_some());
-        let Some(held) = held.filter(|_| unbinds && action.value_bytes() <= MAX_RELEASE_BYTES) else {
+        Some((key, action, before.get(key)?.as_ref().filter(|entry| unbinds && entry.session.is_some())?))
+    };
+    plan.writes.iter().filter(|(_, action)| **action != Action::Delete).map(release).collect()
+}
+
+/// Returns the conditions that let releases run on full disks. The keys' versions imply them, but they show the leader
+/// how much the keys hold.
+fn release_tests(releases: &[Release<'_>]) -> Vec<(Key, Test)> {
+    let mut tests = Vec::new();
+    for &(key, action, held) in releases {
+        if action.value_bytes() > MAX_RELEASE_BYTES {
             return Vec::new();
-        };
+        }
         tests.push((key.clone(), Test::Meta { meta: held.meta.clone() }));
         let value = held.value.clone().filter(|value| Some(value) == action.value());
         tests.extend(value.map(|value| (key.clone(), Test::Value { value })));

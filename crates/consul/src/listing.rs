@@ -7,9 +7,10 @@ use crate::reads::Rendered;
 use crate::reply::{self, Answer, Row};
 use crate::routes::Call;
 use http::StatusCode;
+use scatter_api::adapter::{folder_of, skip_folder};
 use scatter_api::{Consistency, RangeRequest, ScanReply, ScanRequest};
 use scatter_auth::{Authorized, Permission};
-use scatter_protocol::ring::Position;
+use scatter_protocol::ring::Key;
 use scatter_protocol::scan::{Rows, Scan};
 use scatter_protocol::types::Version;
 use scatter_service::{Kind, Problem};
@@ -19,8 +20,8 @@ const MAX_LISTING_BYTES: usize = 64 << 20;
 
 const PAGE_ROWS: u32 = 1000;
 
-/// Appends the rows of a page to a JSON array. It may return a position before which all further rows are skipped.
-type Append<'a> = dyn Fn(&mut Vec<u8>, &Rows) -> Option<Position> + Sync + 'a;
+/// Appends the rows of a page to a JSON array. It may return a folder whose further rows are skipped.
+type Append<'a> = dyn Fn(&mut Vec<u8>, &Rows) -> Option<Key> + Sync + 'a;
 
 impl Call<'_> {
     pub(crate) async fn list(&mut self, prefix: &str) -> Answer {
@@ -65,12 +66,15 @@ impl Call<'_> {
             // The spare room makes each repetition after a wait for memory get much further.
             self.reserve(body.len()).map_err(|_| Stop::Memory(2 * body.len()))?;
             let page = self.page(&ready.grant, scan, PAGE_ROWS, keys_only).await?;
-            let skipped = append(&mut body, &page.rows).unwrap_or_default();
+            let skipped = append(&mut body, &page.rows);
             if body.len() > MAX_LISTING_BYTES {
                 let detail = format!("a listing may have at most {MAX_LISTING_BYTES} bytes; use a longer prefix");
                 return Err(Problem::new(Kind::TooLarge, detail).into());
             }
-            rest = page.rest.map(|rest| rest.cut_at(skipped.max(rest.edge()))).filter(|rest| !rest.is_empty());
+            rest = match skipped {
+                Some(folder) => page.rest.and_then(|rest| skip_folder(rest, folder.bytes())),
+                None => page.rest.filter(|rest| !rest.is_empty()),
+            };
         }
         Ok((body, ready.index(index)))
     }
@@ -88,7 +92,7 @@ impl Call<'_> {
 }
 
 /// Appends whole rows, and skips nothing.
-fn push_rows(body: &mut Vec<u8>, rows: &Rows) -> Option<Position> {
+fn push_rows(body: &mut Vec<u8>, rows: &Rows) -> Option<Key> {
     for (row, attributes) in rows.with_attributes() {
         if let Some(name) = layout::name(row.key) {
             reply::push(body, &Row::new(name, &Entry::new(row.version, None, &attributes), row.value));
@@ -97,16 +101,16 @@ fn push_rows(body: &mut Vec<u8>, rows: &Rows) -> Option<Position> {
     None
 }
 
-/// Appends keys, each up to the first `separator` after `prefix`. Returns the end of the last such folder.
-fn push_keys(body: &mut Vec<u8>, rows: &Rows, prefix: &str, separator: Option<&str>) -> Option<Position> {
+/// Appends keys, each up to the first `separator` after `prefix`. Returns the folder of the last key.
+fn push_keys(body: &mut Vec<u8>, rows: &Rows, prefix: &str, separator: Option<&str>) -> Option<Key> {
     let mut last_folder = None;
     for name in rows.iter().filter_map(|row| layout::name(row.key)) {
-        let end = separator.and_then(|it| Some(prefix.len() + name.strip_prefix(prefix)?.find(it)? + it.len()));
-        let folder = end.map(|end| &name[..end]);
+        let folder = separator.and_then(|separator| folder_of(name.as_bytes(), prefix.len(), separator.as_bytes()));
+        let folder = folder.and_then(|folder| name.get(..folder.len()));
         if folder.is_none() || folder != last_folder {
             reply::push(body, &folder.unwrap_or(name));
         }
         last_folder = folder;
     }
-    layout::prefix(last_folder?).ok()?.span().1
+    layout::key(last_folder?).ok()
 }

@@ -35,6 +35,18 @@ impl Verb {
         matches!(self, Self::Get | Self::GetOrEmpty)
     }
 
+    /// Returns the name of a write in the audit log.
+    pub(crate) const fn operation(self) -> Option<&'static str> {
+        match self {
+            Self::Set | Self::Cas(_) => Some("put"),
+            Self::Lock(_) => Some("lock"),
+            Self::Unlock(_) => Some("unlock"),
+            // A delete at index 0 only checks that the key is absent.
+            Self::Delete | Self::DeleteCas(Version(1..)) => Some("delete"),
+            _ => None,
+        }
+    }
+
     pub(crate) const fn writes(self) -> bool {
         !self.gets() && !matches!(self, Self::CheckIndex(_) | Self::CheckSession(_) | Self::CheckNotExists)
     }
@@ -108,6 +120,8 @@ pub(crate) struct Plan {
     pub(crate) writes: BTreeMap<Key, Action>,
     pub(crate) results: Vec<(Key, Entry)>,
     pub(crate) refusals: Vec<(usize, Refusal)>,
+    /// The version of the commit, once it has written a key.
+    pub(crate) version: Option<Version>,
 }
 
 /// Runs `ops` in order. `before` has all their [inputs](Op::inputs), and `sessions` has the live sessions.

@@ -77,7 +77,7 @@ pub(crate) fn error(problem: Problem) -> Response<Body> {
         }
         (Kind::Unauthenticated | Kind::Forbidden, _) => (StatusCode::FORBIDDEN, "Permission denied: "),
         (Kind::TooLarge, status) => (status, "the request or its result is too large: "),
-        (Kind::NotImplemented | Kind::Quota, status) => (status, ""),
+        (Kind::NotImplemented | Kind::Quota | Kind::StorageQuota, status) => (status, ""),
         (kind, status) if kind.retryable() || status.is_server_error() => (StatusCode::INTERNAL_SERVER_ERROR, ""),
         (_, status) => (status, ""),
     };

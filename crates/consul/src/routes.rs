@@ -87,9 +87,11 @@ impl Consul {
     }
 
     async fn route(&self, call: &mut Call<'_>, head: &Parts, body: RequestBody) -> Answer {
-        call.caller.precheck(Permission::SomeKey)?;
-        self.check_scope(call)?;
         let (method, (family, rest)) = (&head.method, route_of(head.uri.path()));
+        if !(family == "session" && call.caller.manages_sessions()) {
+            call.caller.precheck(Permission::SomeKey)?;
+        }
+        self.check_scope(call)?;
         let only = |allowed: &'static str| {
             if method == allowed { Ok(()) } else { Err(Problem::method_not_allowed(method, allowed)) }
         };

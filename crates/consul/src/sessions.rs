@@ -12,7 +12,7 @@ use crate::reply::{self, Answer};
 use crate::routes::{Call, check_default};
 use bytes::Bytes;
 use http::StatusCode;
-use scatter_api::adapter::{RequestKind, malformed};
+use scatter_api::adapter::{RequestKind, audit_ended_session, malformed};
 use scatter_api::{RangeRequest, SessionAction, SessionReply, SessionRequest};
 use scatter_auth::{Authorized, Permission};
 use scatter_protocol::attributes::{Lifetime, OnEnd};
@@ -138,9 +138,23 @@ impl Call<'_> {
         self.caller.isolated_session_owner()
     }
 
+    /// Returns the permission with which the user reads and ends sessions.
+    fn session_permission(&self) -> Permission<'static> {
+        if self.caller.manages_sessions() { Permission::Sessions } else { Permission::AnyWrite }
+    }
+
     fn authorize_session(&self, action: SessionAction) -> Result<Authorized<SessionRequest>, Problem> {
-        let owner = self.caller.isolated_session_owner().into();
-        Ok(self.caller.authorize(SessionRequest { action, owner, deadline: self.deadline })?)
+        self.authorize_session_of(self.owner(), action)
+    }
+
+    fn authorize_session_of(
+        &self,
+        owner: Vec<u8>,
+        action: SessionAction,
+    ) -> Result<Authorized<SessionRequest>, Problem> {
+        let is_use = matches!(action, SessionAction::Create { .. } | SessionAction::KeepAlive(_));
+        let grant = self.caller.authorize(if is_use { Permission::AnyWrite } else { self.session_permission() })?;
+        Ok(grant.derive(SessionRequest { action, owner: owner.into(), deadline: self.deadline }))
     }
 
     /// Runs a native operation. Returns false if the user has no such session.
@@ -171,7 +185,7 @@ impl Call<'_> {
     }
 
     async fn read_copy(&self, id: SessionId) -> Result<Option<Description>, Problem> {
-        let entry = self.read(&self.caller.authorize(Permission::AnyWrite)?, &layout::description(id)).await?;
+        let entry = self.read(&self.caller.authorize(self.session_permission())?, &layout::description(id)).await?;
         Ok(entry.filter(|entry| entry.session == Some(id)).and_then(|entry| Description::parse(&entry.value?)))
     }
 
@@ -201,10 +215,14 @@ impl Call<'_> {
 
     /// Returns the terms of any user's session, if it is alive.
     pub(crate) async fn terms_of_holder(&self, id: SessionId) -> Result<Option<Terms>, Problem> {
+        Ok(self.as_owner(id, SessionAction::Inspect(id)).await?.map(|description| description.terms()))
+    }
+
+    /// Runs a native operation on any user's session. Returns the description if the session was alive.
+    async fn as_owner(&self, id: SessionId, action: SessionAction) -> Result<Option<Description>, Problem> {
         let Some(description) = self.any_description(id).await? else { return Ok(None) };
-        let (own, terms) = (self.authorize_session(SessionAction::Inspect(id))?, description.terms());
-        let request = own.derive(SessionRequest { owner: description.owner.into(), ..SessionRequest::clone(&own) });
-        Ok(self.finds_session(request).await?.then_some(terms))
+        let request = self.authorize_session_of(description.owner.clone(), action)?;
+        Ok(self.finds_session(request).await?.then_some(description))
     }
 
     /// Reads a description, and rejects that of another user.
@@ -257,9 +275,14 @@ impl Call<'_> {
     pub(crate) async fn destroy_session(&mut self, id: &str) -> Answer {
         self.is_urgent = true;
         let (id, _permit) = (layout::session_id(id)?, self.caller.acquire_permit_for(self.is_urgent)?);
-        if !self.try_session(SessionAction::End(id)).await? {
-            // Another user's session looks absent, but is still alive.
+        if self.try_session(SessionAction::End(id)).await? {
+            return Ok(reply::json("true"));
+        }
+        // Another user's session looks absent, but is still alive.
+        if !self.caller.manages_sessions() {
             self.description(id).await?;
+        } else if let Some(ended) = Box::pin(self.as_owner(id, SessionAction::End(id))).await? {
+            audit_ended_session(&self.caller, id, &ended.owner);
         }
         Ok(reply::json("true"))
     }
@@ -270,11 +293,16 @@ impl Call<'_> {
             Box::pin(self.restore_copy(id)).await?;
         }
         let scan = Scan::key(&layout::description(id));
-        let ready = self.block(Target::Range(&scan), Permission::AnyWrite).await?;
+        let ready = self.block(Target::Range(&scan), self.session_permission()).await?;
         let request = RangeRequest { scan, keys_only: true, deadline: self.early_deadline() };
         // An index that is too low only ends the client's next wait early.
         let index = self.host.range_index(ready.grant.derive(request), &self.caller).await.unwrap_or(Version(1));
-        let found = Value::from_iter(self.live_session(id).await?.map(|description| description.render(id)));
+        let found = if self.caller.manages_sessions() {
+            self.as_owner(id, SessionAction::Inspect(id)).await?
+        } else {
+            self.live_session(id).await?
+        };
+        let found = Value::from_iter(found.map(|description| description.render(id)));
         Ok(reply::indexed(reply::json(found.to_string()), ready.index(index)))
     }
 
@@ -283,17 +311,19 @@ impl Call<'_> {
         if self.read_copy(id).await?.is_some() {
             return Ok(());
         }
-        let Some(description) = self.description(id).await? else { return Ok(()) };
+        // Only the owner can bind the copy to the session.
+        let own = self.any_description(id).await?.filter(|description| description.owner == self.owner());
+        let Some(description) = own else { return Ok(()) };
         match self.write_copy(id, &description).await {
             Err(problem) if problem.kind == Kind::SessionNotFound => Ok(()),
             result => result,
         }
     }
 
-    /// Lists the user's own sessions.
+    /// Lists the user's own sessions, or those of all users for a user with the permission `sessions`.
     pub(crate) async fn list_sessions(&mut self, node: &str) -> Answer {
         let scan = layout::descriptions();
-        let ready = self.block(Target::Range(&scan), Permission::AnyWrite).await?;
+        let ready = self.block(Target::Range(&scan), self.session_permission()).await?;
         let render = || async {
             let (body, index) = Box::pin(self.render_sessions(&scan, &ready, node)).await?;
             self.respond(StatusCode::OK, if body.is_empty() { b"[]".into() } else { body }, index)
@@ -302,10 +332,10 @@ impl Call<'_> {
     }
 
     async fn render_sessions(&self, scan: &Scan, ready: &Ready<'_>, node: &str) -> Result<(Vec<u8>, Version), Stop> {
-        let (owner, copied) = (self.owner(), Mutex::new(BTreeSet::new()));
+        let (owner, is_all, copied) = (self.owner(), self.caller.manages_sessions(), Mutex::new(BTreeSet::new()));
         let append = |body: &mut Vec<u8>, rows: &Rows| {
             for (row, attributes) in rows.with_attributes().filter(|_| node == NODE_NAME) {
-                let own = row.value.and_then(Description::parse).filter(|description| description.owner == owner);
+                let own = row.value.and_then(Description::parse).filter(|it| is_all || it.owner == owner);
                 if let Some((description, id)) = own.zip(attributes.session()) {
                     copied.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
                     reply::push(body, &description.render(id));
@@ -324,7 +354,10 @@ impl Call<'_> {
     async fn push_uncopied(&self, body: &mut Vec<u8>, copied: BTreeSet<SessionId>) -> Result<(), Stop> {
         let (mut from, mut count) = (None, 0);
         loop {
-            let request = self.authorize_session(SessionAction::List { from, limit: MAX_BATCH as u32 })?;
+            let (limit, is_all) = (MAX_BATCH as u32, self.caller.manages_sessions());
+            let list =
+                if is_all { SessionAction::ListAll { from, limit } } else { SessionAction::List { from, limit } };
+            let request = self.authorize_session(list)?;
             let page = match self.host.session(request).await {
                 Ok(SessionReply::Page(page)) => page,
                 Err(problem) if problem.kind != Kind::Forbidden => return Err(problem.into()),

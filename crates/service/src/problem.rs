@@ -1,7 +1,8 @@
 //! Error replies in the problem details format, `application/problem+json` (RFC 9457).
 //!
 //! The extension members are `retryable`, `request_id`, `outcome` (for writes), `cursor` (for scans and prefix
-//! deletes), `deleted` (for prefix deletes), `failed` (for transactions) and `group` (for cuts).
+//! deletes), `deleted` (for prefix deletes), `failed` (for transactions), `group` (for cuts), and `prefix`, `usage` and
+//! `limit` (for storage quotas).
 
 use crate::http::Body;
 use crate::trace;
@@ -119,6 +120,8 @@ kinds! {
     DeadlineExceeded = "deadline-exceeded", GATEWAY_TIMEOUT, "The request timed out", true;
     /// The write or admin operation may or may not have been applied.
     OutcomeUnknown = "outcome-unknown", GATEWAY_TIMEOUT, "The outcome of the request is unknown", false;
+    /// A prefix has reached its storage quota. This is no failure of the server.
+    StorageQuota = "storage-quota", INSUFFICIENT_STORAGE, "The storage quota is exceeded", false;
 }
 
 /// The effect of a write that returned an error.
@@ -148,6 +151,8 @@ pub struct Problem {
     pub failed: Option<u16>,
     /// The ID of the group that made a request to all groups fail.
     pub group: Option<Box<str>>,
+    /// A JSON object with further members of the document.
+    pub members: Option<Box<serde_json::Value>>,
     /// The delay to send in the `Retry-After` header.
     pub retry_after: Option<Duration>,
     /// The limiter that has refused the request.
@@ -182,6 +187,8 @@ struct Document<'a> {
     group: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     request_id: Option<&'a str>,
+    #[serde(flatten)]
+    members: Option<&'a serde_json::Value>,
 }
 
 impl Problem {
@@ -195,6 +202,7 @@ impl Problem {
             progress: None,
             failed: None,
             group: None,
+            members: None,
             retry_after: None,
             limiter: None,
             headers: Vec::new(),
@@ -211,7 +219,10 @@ impl Problem {
     /// Returns a 404 problem for a path that matches no route.
     #[must_use]
     pub fn unknown_path(path: &str) -> Self {
-        Self::new(Kind::UnknownPath, format!("there is nothing at {}", shortened(path)))
+        Self::new(
+            Kind::UnknownPath,
+            format!("there is nothing at {}; /openapi.json describes the API", shortened(path)),
+        )
     }
 
     /// Sets the outcome of the failed write.
@@ -232,6 +243,13 @@ impl Problem {
     #[must_use]
     pub fn with_deleted(mut self, deleted: u64, cursor: String) -> Self {
         self.progress = Some(Box::new(Progress { cursor, deleted: Some(deleted) }));
+        self
+    }
+
+    /// Adds the members of a JSON object to the document.
+    #[must_use]
+    pub fn with_members(mut self, members: serde_json::Value) -> Self {
+        self.members = Some(Box::new(members));
         self
     }
 
@@ -279,6 +297,7 @@ impl Problem {
             deleted: self.progress.as_ref().and_then(|progress| progress.deleted),
             cursor: self.progress.as_ref().map(|progress| &*progress.cursor),
             request_id,
+            members: self.members.as_deref(),
         };
         // Serializing strings, numbers and booleans cannot fail.
         serde_json::to_vec(&document).unwrap_or_default()

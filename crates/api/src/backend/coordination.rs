@@ -59,6 +59,13 @@ pub enum SessionAction {
         /// The maximum number of sessions.
         limit: u32,
     },
+    /// Like [`Self::List`], for the sessions of all users.
+    ListAll {
+        /// The start of the page, or `None` for the first page.
+        from: Option<Position>,
+        /// The maximum number of sessions.
+        limit: u32,
+    },
 }
 
 /// The result of a [`SessionAction`].

@@ -2,6 +2,9 @@
 
 pub use crate::metrics::RequestKind;
 pub use crate::request::{decode, malformed};
+pub use crate::scan::{folder_of, skip_folder};
+pub use crate::sessions::audit_ended_session;
+pub use crate::writes::{Effect, WriteAudit};
 
 use super::Api;
 use crate::backend::{
@@ -62,8 +65,14 @@ pub trait Host: Send + Sync {
         is_wanted: Wanted<'a>,
         until: Instant,
     ) -> Reply<'a, ReadReply>;
-    /// See [`Backend::transact`].
-    fn transact(&self, request: Authorized<TxnRequest>) -> Reply<'_, TxnResult>;
+    /// See [`Backend::transact`]. Storage quotas apply unless the transaction only releases locks and deletes keys. The
+    /// adapter must audit its writes with [`WriteAudit`].
+    fn transact<'a>(
+        &'a self,
+        request: Authorized<TxnRequest>,
+        caller: &'a Caller,
+        is_release: bool,
+    ) -> Reply<'a, TxnResult>;
     /// See [`Backend::session`].
     fn session(&self, request: Authorized<SessionRequest>) -> Reply<'_, SessionReply>;
     /// See [`Backend::scan`].
@@ -122,13 +131,28 @@ impl<B: Backend> Host for Api<B> {
         boxed(true, self.backend.read_when(request, is_wanted, until))
     }
 
-    fn transact(&self, request: Authorized<TxnRequest>) -> Reply<'_, TxnResult> {
-        boxed(request.transaction.is_read_only(), self.backend.transact(request))
+    fn transact<'a>(
+        &'a self,
+        request: Authorized<TxnRequest>,
+        caller: &'a Caller,
+        is_release: bool,
+    ) -> Reply<'a, TxnResult> {
+        Box::pin(async move {
+            if !is_release {
+                self.writes.admit_transaction(caller, &request).await?;
+            }
+            boxed(request.transaction.is_read_only(), self.backend.transact(request)).await
+        })
     }
 
     fn session(&self, request: Authorized<SessionRequest>) -> Reply<'_, SessionReply> {
-        let is_read =
-            matches!(request.action, SessionAction::Inspect(_) | SessionAction::LookUp(_) | SessionAction::List { .. });
+        let is_read = matches!(
+            request.action,
+            SessionAction::Inspect(_)
+                | SessionAction::LookUp(_)
+                | SessionAction::List { .. }
+                | SessionAction::ListAll { .. }
+        );
         boxed(is_read, self.backend.session(request))
     }
 

@@ -5,6 +5,7 @@ use super::parts::{
     retryable_problem, schema,
 };
 use super::sessions::NO_SESSION;
+use super::usage::OVER_QUOTA;
 use scatter_protocol::command::MAX_IDEMPOTENCY_KEY_BYTES;
 use scatter_protocol::ring::MAX_KEY_BYTES;
 use serde_json::{Value, json};
@@ -188,6 +189,7 @@ fn put_operation() -> Value {
             reply(200, "The existing value was replaced."),
             reply(201, "The key was created."),
             NO_SESSION,
+            OVER_QUOTA,
             problem(408, "Reading the request body timed out."),
             problem(413, "The value or the metadata is too large; the detail names the limit."),
             Reply {

@@ -34,6 +34,11 @@ pub fn scan_path() -> Value {
         ),
         parameter("limit", "The maximum number of keys in the page. The default is 1000.", limit),
         text("cursor", "The cursor from the previous page. Send it with the same prefix, start, end and reverse."),
+        text(
+            "delimiter",
+            "`/` replaces the keys with a further slash after the prefix by their folders, which count towards limit. \
+             Returns only JSON. Excludes start, end and snapshot.",
+        ),
         flag("keys_only", "Omits the values."),
         flag("reverse", "Lists the keys in reverse order."),
         flag("end_marker", "With JSON lines: a complete listing ends with the line {\"end\":true}."),
@@ -121,6 +126,8 @@ pub(super) fn page_schema() -> Value {
         "required": ["keys"],
         "properties": {
             "keys": { "type": "array", "items": { "$ref": "#/components/schemas/Row" } },
+            "prefixes": { "type": "array", "items": text("With delimiter: a folder, such as users/a/.") },
+            "prefixes_base64": { "type": "array", "items": base64("folder") },
             "cursor": { "type": "string", "description": "The cursor for the next page. Absent on the last page." },
         },
     })

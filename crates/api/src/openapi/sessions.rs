@@ -2,7 +2,7 @@
 
 use super::cuts::optional;
 use super::parts::{Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
-use super::txn::{integer, reference, success, text};
+use super::txn::{boolean, integer, reference, success, text};
 use crate::sessions::MAX_PAGE_SESSIONS;
 use scatter_protocol::scan::MAX_PAGE_ROWS;
 use serde_json::{Value, json};
@@ -21,6 +21,12 @@ pub(super) fn paths() -> [(String, Value); 2] {
     list["parameters"] = json!([
         optional("limit", &format!("The size of the page, which never exceeds {MAX_PAGE_SESSIONS}."), limit),
         optional("cursor", "The cursor from the previous page.", json!({ "type": "string" })),
+        optional(
+            "all",
+            "Lists the sessions of all users. Needs the permission `sessions`.",
+            json!({ "type": "boolean" })
+        ),
+        optional("user", "Like all, but lists only the sessions of this user.", json!({ "type": "string" })),
     ]);
     let id = json!({ "name": "id", "in": "path", "required": true, "schema": { "type": "string" } });
     let ended = Reply { status: 204, required_headers: &[], ..success("The session has ended.") };
@@ -61,6 +67,12 @@ pub(super) fn schemas() -> [(&'static str, Value); 2] {
             "ttl_ms": integer("The time to live."),
             "remaining_ms": integer("Only in replies to GET: the approximate time until the session expires."),
             "bindings": integer("Only in replies to GET: the number of keys that are recorded at the session."),
+            "user": {
+                "type": ["string", "null"],
+                "description": "With the permission `sessions`: the owner, or null for an anonymous client.",
+            },
+            "name": text("With the permission `sessions`: the name of a session from the Consul port."),
+            "permanent": boolean("With the permission `sessions`: present and true if the session never expires."),
         },
     });
     let page = json!({

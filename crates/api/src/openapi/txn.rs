@@ -6,6 +6,7 @@ use super::parts::{
 };
 use super::scan::row_schema;
 use super::sessions::NO_SESSION;
+use super::usage::OVER_QUOTA;
 use crate::duration::MAX_MILLIS;
 use crate::txn::MAX_BODY_BYTES;
 use scatter_protocol::txn::{MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES};
@@ -54,6 +55,7 @@ pub(super) fn txn_path() -> Value {
             ..problem(415, "Content-Encoding is not supported.")
         },
         MISMATCH,
+        OVER_QUOTA,
     ];
     json!({ "post": {
         "summary": "Runs a transaction", "description": description, "operationId": "txn",
@@ -77,7 +79,7 @@ pub(super) fn add_operation() -> Value {
             },
             idempotency_key(),
         ],
-        "responses": responses(integer("The new value."), [added, MISMATCH]),
+        "responses": responses(integer("The new value."), [added, MISMATCH, OVER_QUOTA]),
     })
 }
 
@@ -224,6 +226,6 @@ pub(super) fn integer(description: &str) -> Value {
     json!({ "type": "integer", "description": description })
 }
 
-fn boolean(description: &str) -> Value {
+pub(super) fn boolean(description: &str) -> Value {
     json!({ "type": "boolean", "description": description })
 }

@@ -5,6 +5,7 @@ use super::{Scans, read_page};
 use crate::backend::{Backend, Consistency, ScanRequest, TxnRequest};
 use crate::reply::{self, Access};
 use crate::request::{Headers, malformed, raw_parameters};
+use crate::writes::WriteAudit;
 use http::Response;
 use http::request::Parts;
 use scatter_auth::{Caller, Permission};
@@ -122,8 +123,11 @@ impl<B: Backend> Scans<B> {
             idempotency_key: None,
             deadline: deadline.into(),
         })?;
+        let audits = WriteAudit::of_branches(caller, &request.transaction);
         let result = self.backend.transact(request.in_job(yields)).await;
-        let results = result.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))?.results;
+        let result = result.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }));
+        WriteAudit::end_branches(audits, &result);
+        let results = result?.results;
         *deleted += results.iter().filter(|result| **result == OpResult::Deleted { existed: true }).count() as u64;
         Ok(page.rest)
     }

@@ -2,6 +2,7 @@
 
 use crate::reply::whole_seconds;
 use base64::Engine as _;
+use bytes::Bytes;
 use scatter_protocol::attributes::{Attributes, OnEnd};
 use scatter_protocol::scan::{Row, Rows};
 use scatter_protocol::types::Version;
@@ -31,6 +32,11 @@ pub(crate) static BASE64: LazyLock<base64::engine::GeneralPurpose> =
 
 /// Encodes a page as `{"keys": […], "cursor": "…"}`.
 pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
+    listing(rows, None, cursor)
+}
+
+/// Like [`document`], with `folders` as `prefixes` and `prefixes_base64`.
+pub(super) fn listing(rows: &Rows, folders: Option<&[Bytes]>, cursor: Option<&str>) -> Vec<u8> {
     let mut writer = Writer::new(rows);
     writer.put(r#"{"keys":["#);
     for (index, (row, attributes)) in rows.with_attributes().enumerate() {
@@ -40,6 +46,15 @@ pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
         writer.row(&row, &attributes);
     }
     writer.put("]");
+    if let Some(folders) = folders {
+        let texts = serde_json::Value::from_iter(folders.iter().flat_map(|folder| str::from_utf8(folder)));
+        writer.put(&format!(r#","prefixes":{texts}"#));
+        let binary = folders.iter().filter(|folder| str::from_utf8(folder).is_err());
+        let encoded = Vec::from_iter(binary.map(|folder| BASE64.encode(folder)));
+        if !encoded.is_empty() {
+            writer.put(&format!(r#","prefixes_base64":{}"#, serde_json::Value::from(encoded)));
+        }
+    }
     if let Some(cursor) = cursor {
         writer.put(r#","cursor"#);
         writer.bytes(cursor.as_bytes());

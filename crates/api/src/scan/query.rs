@@ -26,6 +26,8 @@ pub(crate) struct ScanQuery {
     /// True if the response has all keys at one moment. `wait` implies this.
     pub(crate) is_snapshot: bool,
     pub(crate) wait: Option<Duration>,
+    /// With `delimiter`: the length of the prefix, after which a slash ends a folder.
+    pub(super) folder_depth: Option<usize>,
 }
 
 impl ScanQuery {
@@ -45,10 +47,11 @@ impl ScanQuery {
             "max_staleness",
             "snapshot",
             "wait",
+            "delimiter",
         ];
         let [prefix, start, end, cursor, texts @ ..] = request::raw_parameters(query.as_deref(), names)?;
         let [prefix, start, end, cursor] = [prefix, start, end, cursor].map(|it| it.filter(|it| !it.is_empty()));
-        let [limit, keys_only, reverse, end_marker, consistency, max_staleness, snapshot, wait] =
+        let [limit, keys_only, reverse, end_marker, consistency, max_staleness, snapshot, wait, delimiter] =
             texts.map(request::text);
         let (reverse, consistency) =
             (flag("reverse", reverse)?, request::parse_consistency(consistency, max_staleness)?);
@@ -58,6 +61,14 @@ impl ScanQuery {
                 "`snapshot` and `wait` take no `limit`, `cursor`, `reverse` or weaker `consistency`",
             ));
         }
+        let folder_depth = match delimiter.as_deref() {
+            None | Some("") => None,
+            Some("/") if is_snapshot || start.is_some() || end.is_some() => {
+                return Err(malformed("`delimiter` takes no `start`, `end`, `snapshot` or `wait`"));
+            }
+            Some("/") => Some(prefix.as_ref().map_or(0, |prefix| prefix.len())),
+            Some(_) => return Err(malformed("the only `delimiter` is a slash")),
+        };
         let rejected = |error: ScanError| malformed(error.to_string());
         let whole = match (prefix, start.is_some() || end.is_some()) {
             (Some(_), true) => return Err(malformed("a scan takes `prefix`, or `start` and `end`, not both")),
@@ -79,6 +90,7 @@ impl ScanQuery {
             consistency,
             is_snapshot,
             wait: request::parse_wait(wait)?,
+            folder_depth,
         })
     }
 
@@ -128,6 +140,9 @@ mod tests {
             ("consistency=bounded", "needs `max_staleness`"),
             ("after=a", "expected one of: prefix, start, end"),
             ("prefix=%f", "not correctly percent-encoded"),
+            ("delimiter=:", "is a slash"),
+            ("delimiter=/&start=a/1", "`delimiter` takes no"),
+            ("delimiter=/&snapshot", "`delimiter` takes no"),
             ("cursor=!", "`cursor` is corrupt"),
             (&format!("prefix=other/&cursor={cursor}"), "belongs to another"),
             (&format!("prefix=users/&reverse&cursor={cursor}"), "belongs to another"),

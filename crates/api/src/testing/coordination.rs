@@ -43,12 +43,13 @@ impl State {
     pub(super) fn session(&mut self, request: SessionRequest) -> Result<SessionReply, Failure> {
         self.injected_failure()?;
         let SessionRequest { action, owner, deadline: _ } = request;
+        let is_all = matches!(action, SessionAction::ListAll { .. });
         Ok(match action {
             SessionAction::Create { ttl, details: _ } => {
-                let (text, ttl_ms) = (format!("{:032x}", self.next().0), ttl.as_millis() as u32);
-                let id = text.parse().expect("32 hexadecimal digits");
+                let (text, ttl_ms) = (format!("{0:016x}{0:016x}", self.next().0), ttl.as_millis() as u32);
+                let id: SessionId = text.parse().expect("32 hexadecimal digits");
                 let session = SessionInfo { id, owner, ttl_ms, remaining_ms: ttl_ms, bindings: 0 };
-                self.sessions.insert(Position(text.into()), session);
+                self.sessions.insert(id.key().position(), session);
                 SessionReply::Alive { id, ttl }
             }
             SessionAction::KeepAlive(id) => {
@@ -67,9 +68,9 @@ impl State {
                 SessionReply::Checked(bound.all(|(key, _)| is_writable(key.bytes())))
             }
             SessionAction::LookUp(ids) => SessionReply::LookedUp(vec![Lookup::Unknown; ids.len()]),
-            SessionAction::List { from, limit } => {
+            SessionAction::List { from, limit } | SessionAction::ListAll { from, limit } => {
                 let all = self.sessions.range(from.unwrap_or_else(Position::first)..);
-                let mut own = all.filter(|(_, session)| session.owner == owner);
+                let mut own = all.filter(|(_, session)| is_all || session.owner == owner);
                 let sessions = own.by_ref().take(limit as usize).map(|(_, session)| session.clone()).collect();
                 SessionReply::Page(SessionPage { sessions, next: own.next().map(|(at, _)| at.clone()) })
             }

@@ -3,6 +3,7 @@
 use super::User::{Ada, Bob, Reader};
 use super::{Server, User, assert_problem, document};
 use scatter_api::ApiSettings;
+use scatter_protocol::session::SessionId;
 use serde_json::json;
 
 pub(super) async fn create(server: &Server, user: User) -> String {
@@ -37,12 +38,14 @@ async fn session_exists_only_for_its_creator() {
 #[tokio::test]
 async fn list_pages_through_the_users_own_sessions() {
     let server = Server::new(ApiSettings::default());
-    let ids = [create(&server, Ada).await, create(&server, Bob).await, create(&server, Ada).await];
+    let mut ids = [create(&server, Ada).await, create(&server, Ada).await];
+    create(&server, Bob).await;
+    ids.sort_by_key(|id| id.parse::<SessionId>().unwrap().key().position());
     let rows = ids.map(|id| json!([{ "id": id, "ttl_ms": 60_000, "remaining_ms": 60_000, "bindings": 0 }]));
     let first = document(server.send(Ada, "GET /v1/sessions?limit=1").await).await;
     assert_eq!(first["sessions"], rows[0]);
     let next = format!("GET /v1/sessions?cursor={}", first["cursor"].as_str().unwrap());
-    assert_eq!(document(server.send(Ada, &next).await).await, json!({ "sessions": rows[2] }));
+    assert_eq!(document(server.send(Ada, &next).await).await, json!({ "sessions": rows[1] }));
 }
 
 #[tokio::test]

@@ -31,6 +31,7 @@ pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<Sess
         }
         SessionAction::LookUp(ids) => sessions.look_up(&ids, timeout).await.map(SessionReply::LookedUp),
         SessionAction::List { from, limit } => sessions.list(from, limit, timeout).await.map(SessionReply::Page),
+        SessionAction::ListAll { from, limit } => sessions.list_all(from, limit, timeout).await.map(SessionReply::Page),
     }
 }
 

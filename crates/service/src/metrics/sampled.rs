@@ -25,6 +25,8 @@ enum Kind<S> {
     Gauges(&'static str, Read<S, Vec<(String, f64)>>),
     /// One counter for each value of a label.
     Counters(&'static str, Read<S, Vec<(String, f64)>>),
+    /// One counter for each pair of values of two labels.
+    CounterPairs([&'static str; 2], Read<S, Vec<([String; 2], f64)>>),
     HistogramSnapshot(Read<S, HistogramSnapshot>),
 }
 
@@ -68,6 +70,16 @@ impl<S> SampledMetric<S> {
         Self::new(name, help, Kind::Counters(label, Box::new(read)))
     }
 
+    /// Defines a counter for each pair of values of two labels.
+    pub fn counter_pairs(
+        name: impl Into<String>,
+        help: &'static str,
+        labels: [&'static str; 2],
+        read: impl Fn(&S) -> Vec<([String; 2], f64)> + Send + Sync + 'static,
+    ) -> Self {
+        Self::new(name, help, Kind::CounterPairs(labels, Box::new(read)))
+    }
+
     /// Defines a gauge for each value of `label`.
     pub fn gauges(
         name: impl Into<String>,
@@ -87,10 +99,11 @@ impl<S> SampledMetric<S> {
         Self::new(name, help, Kind::HistogramSnapshot(Box::new(read)))
     }
 
-    fn label(&self) -> Option<&'static str> {
-        match self.kind {
-            Kind::Gauges(label, _) | Kind::Counters(label, _) => Some(label),
-            Kind::Gauge(_) | Kind::Counter(_) | Kind::HistogramSnapshot(_) => None,
+    fn labels(&self) -> &[&'static str] {
+        match &self.kind {
+            Kind::Gauges(label, _) | Kind::Counters(label, _) => std::slice::from_ref(label),
+            Kind::CounterPairs(labels, _) => labels,
+            Kind::Gauge(_) | Kind::Counter(_) | Kind::HistogramSnapshot(_) => &[],
         }
     }
 }
@@ -109,7 +122,7 @@ impl<S> SamplingCollector<S> {
         readings: Vec<SampledMetric<S>>,
         snapshot: impl Fn() -> S + Send + Sync + 'static,
     ) -> prometheus::Result<()> {
-        let describe = |reading: &SampledMetric<S>| describe(&reading.name, reading.help, reading.label().as_slice());
+        let describe = |reading: &SampledMetric<S>| describe(&reading.name, reading.help, reading.labels());
         let descriptions = readings.iter().map(describe).collect::<prometheus::Result<_>>()?;
         registry.register(Box::new(Self { snapshot: Box::new(snapshot), readings, descriptions }))
     }
@@ -134,6 +147,14 @@ impl<S> Collector for SamplingCollector<S> {
                     let series = read(&snapshot).into_iter().map(|(of, value)| {
                         let mut metric = counter(value);
                         metric.set_label(pairs(&[name], &[&of]));
+                        metric
+                    });
+                    (MetricType::COUNTER, series.collect())
+                }
+                Kind::CounterPairs(names, read) => {
+                    let series = read(&snapshot).into_iter().map(|([first, second], value)| {
+                        let mut metric = counter(value);
+                        metric.set_label(pairs(names, &[&first, &second]));
                         metric
                     });
                     (MetricType::COUNTER, series.collect())

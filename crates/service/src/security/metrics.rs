@@ -84,6 +84,23 @@ fn readings() -> Vec<SampledMetric<SecurityContext>> {
                 guard.auth().requests_by_user().into_iter().map(|(user, count)| (user, count as f64)).collect()
             },
         ),
+        SampledMetric::counters(
+            "scatter_team_requests_total",
+            "Like `scatter_user_requests_total`, by the first prefix that the user owns, or else the user's name.",
+            "team",
+            |guard: &SecurityContext| {
+                guard.auth().requests_by_team().into_iter().map(|(team, count)| (team, count as f64)).collect()
+            },
+        ),
+        SampledMetric::counter_pairs(
+            "scatter_team_refusals_total",
+            "Refused HTTP requests, by team and reason. For a storage quota, the team is the full prefix.",
+            ["team", "reason"],
+            |guard: &SecurityContext| {
+                let refusals = guard.auth().refusals_by_team().into_iter();
+                refusals.map(|(team, reason, count)| ([team, reason.to_owned()], count as f64)).collect()
+            },
+        ),
         SampledMetric::counter(
             "scatter_audit_lost_total",
             "Audit lines that could not be written.",

@@ -174,7 +174,7 @@ impl RequestTrace {
             name: format!("{method} {path}").into(),
             started: self.started,
             duration,
-            is_failure: status.is_server_error(),
+            is_failure: status.is_server_error() && status != http::StatusCode::INSUFFICIENT_STORAGE,
             status: Some(status.as_u16()),
             attributes,
         });

@@ -1,0 +1,58 @@
+//! Tests the permission `sessions`.
+
+use super::Server;
+use scatter_auth::Mode;
+use serde_json::{Value, json};
+
+async fn create(server: &Server, user: &str) -> String {
+    format!("/v1/sessions/{}", server.respond(user, "POST /v1/sessions", &[], "").await.1["id"].as_str().unwrap())
+}
+
+async fn users(server: &Server, query: &str) -> Vec<Value> {
+    let (mut users, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(next) = cursor {
+        let page =
+            server.respond("operator", &format!("GET /v1/sessions?{query}&limit=1&cursor={next}"), &[], "").await.1;
+        users.extend(page["sessions"].as_array().unwrap().iter().map(|row| row["user"].clone()));
+        cursor = page["cursor"].as_str().map(str::to_owned);
+    }
+    users.sort_by_key(Value::to_string);
+    users
+}
+
+#[tokio::test]
+async fn only_an_operator_lists_inspects_and_ends_the_sessions_of_others() {
+    let server = Server::new(Mode::On, "");
+    let (path, _) = (create(&server, "search").await, create(&server, "root").await);
+    assert_eq!(users(&server, "all").await, ["root", "search"]);
+    assert_eq!(users(&server, "user=search").await, ["search"]);
+    assert!(users(&server, "").await.is_empty());
+    for (user, line, status) in [
+        ("root", "GET /v1/sessions?all", 403),
+        ("root", "GET /v1/sessions?user=search", 403),
+        ("root", &format!("GET {path}"), 404),
+        ("root", &format!("DELETE {path}"), 404),
+        ("operator", &format!("PUT {path}"), 403),
+        ("operator", "POST /v1/sessions", 403),
+    ] {
+        assert_eq!(server.respond(user, line, &[], "").await.0, status, "{user}: {line}");
+    }
+    assert_eq!(server.respond("operator", &format!("GET {path}"), &[], "").await.1["user"], "search");
+    for status in [204, 404] {
+        assert_eq!(server.respond("operator", &format!("DELETE {path}"), &[], "").await.0, status);
+    }
+    assert_eq!(users(&server, "all").await, ["root"]);
+    let lines = Value::from_iter(server.audited("session_ended").iter().map(|it| json!([it["caller"], it["owner"]])));
+    assert_eq!(lines, json!([["operator", "search"]]));
+}
+
+#[tokio::test]
+async fn everyone_is_an_operator_with_authentication_off_but_not_in_observe_mode() {
+    let observing = Server::new(Mode::Observe, "");
+    let end = format!("DELETE {}", create(&observing, "search").await);
+    assert_eq!(observing.send(&end).await.0, 404);
+    let open = Server::with_memory(Mode::Off, "", observing.memory.clone());
+    create(&open, "").await;
+    assert_eq!(users(&open, "all").await, [json!("search"), Value::Null]);
+    assert_eq!(open.send(&end).await.0, 204);
+}

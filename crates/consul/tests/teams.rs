@@ -1,0 +1,137 @@
+//! Tests quotas, auditing and the permission `sessions` on the Consul port, against the in-memory backend.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use scatter_api::testing::MemoryBackend;
+use scatter_api::{Api, ApiMetrics, ApiSettings};
+use scatter_auth::{Auth, AuthSettings, Mode, token};
+use scatter_consul::{Consul, ConsulSettings};
+use scatter_service::http::{CommonHandler, HttpSettings, ServerMetrics, bind, serve};
+use scatter_service::{Program, SecurityContext, Shutdown, metrics};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+const FILE: &str = "role.app.own = ['consul/']\nrole.other.own = ['consul/']\nrole.operator.sessions = true\n\
+    prefix.'consul/app/' = { bytes = 100, audit = true }\n";
+
+struct Server {
+    address: SocketAddr,
+    directory: tempfile::TempDir,
+}
+
+impl Server {
+    async fn start() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, audit_file] = ["auth.toml", "audit.log"].map(|name| directory.path().join(name));
+        let user = |name| {
+            let line = token::line(&format!("{name:0>43}"), 1 << 36);
+            format!("who.{name} = {{ roles = ['{name}'], tokens = ['{line}'] }}\n")
+        };
+        std::fs::write(&file, FILE.to_owned() + &["app", "other", "operator"].map(user).concat()).unwrap();
+        let auth = Auth::load(&AuthSettings { mode: Mode::On, file, audit_file, ..AuthSettings::default() }).unwrap();
+        let http = HttpSettings { listen: "127.0.0.1:0".parse().unwrap(), ..HttpSettings::default() };
+        let security = SecurityContext::from_parts(Default::default(), auth);
+        let [listener, port] = [bind(&http.listen, "http.listen").await, bind(&http.listen, "consul.listen").await];
+        let (mut listener, port) = (listener.unwrap().with_security(security), port.unwrap());
+        let address = port.local_address();
+        let consul = Consul::bind(&ConsulSettings { listen: None, datacenter: "dc1".to_owned() }, &mut listener).await;
+        let (consul, registry) = (consul.unwrap(), metrics::registry());
+        listener.add_port(port, consul.clone());
+        let (api_metrics, server_metrics) =
+            (ApiMetrics::register(&registry).unwrap(), ServerMetrics::register(&registry).unwrap());
+        let program = Program { name: "scatter-test", about: "A test.", version: "1", flags: &[] };
+        let common = CommonHandler::new(&program, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
+        let api = Arc::new(Api::new(MemoryBackend::new(), &ApiSettings::default(), &http, api_metrics, common));
+        consul.open(api.clone());
+        tokio::spawn(async move { serve(listener, &http, server_metrics, api, Shutdown::new()).await });
+        Self { address, directory }
+    }
+
+    async fn send(&self, user: &str, line: &str, body: &str) -> (u16, String) {
+        let (mut stream, mut reply) = (tokio::net::TcpStream::connect(self.address).await.unwrap(), String::new());
+        let headers =
+            format!("host: t\r\nconnection: close\r\nx-consul-token: {user:0>43}\r\ncontent-length: {}", body.len());
+        stream.write_all(format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        stream.read_to_string(&mut reply).await.unwrap();
+        (reply[9..12].parse().unwrap(), reply.split_once("\r\n\r\n").unwrap().1.to_owned())
+    }
+
+    async fn json(&self, user: &str, line: &str, body: &str) -> Value {
+        let (status, body) = self.send(user, line, body).await;
+        assert_eq!(status, 200, "{line}: {body}");
+        serde_json::from_str(&body).unwrap()
+    }
+
+    async fn create_session(&self) -> String {
+        self.json("app", "PUT /v1/session/create", r#"{"Name": "job"}"#).await["ID"].as_str().unwrap().to_owned()
+    }
+}
+
+/// Repeats `attempt` until it returns a result.
+async fn eventually<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        if let Some(result) = attempt().await {
+            return result;
+        }
+        assert!(Instant::now() < deadline, "the condition never held");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_full_prefix_refuses_writes_but_not_releases() {
+    let server = Server::start().await;
+    let (id, large) = (server.create_session().await, "x".repeat(5000));
+    assert_eq!(server.json("app", &format!("PUT /v1/kv/app/lock?acquire={id}"), &large).await, true);
+    let refused = async || Some(server.send("app", "PUT /v1/kv/app/a", "").await).filter(|(status, _)| *status == 507);
+    assert!(eventually(refused).await.1.starts_with("the prefix consul/app/ has "));
+    let txn = r#"[{"KV": {"Verb": "set", "Key": "app/b"}}]"#;
+    assert_eq!(server.send("app", "PUT /v1/txn", txn).await.0, 507);
+    assert_eq!(server.send("app", &format!("PUT /v1/kv/app/second?acquire={id}"), "").await.0, 507);
+    server.json("app", &format!("PUT /v1/session/renew/{id}"), "").await;
+    assert_eq!(server.json("app", "PUT /v1/kv/elsewhere", "").await, true);
+    assert_eq!(server.json("app", &format!("PUT /v1/kv/app/lock?release={id}"), &large[1..]).await, true);
+    assert_eq!(server.json("app", "DELETE /v1/kv/app/?recurse", "").await, true);
+    eventually(async || (server.send("app", "PUT /v1/kv/app/a", "").await.0 == 200).then_some(())).await;
+}
+
+#[tokio::test]
+async fn each_write_has_one_audit_line() {
+    let server = Server::start().await;
+    let acquire = format!("PUT /v1/kv/app/a?acquire={}", server.create_session().await);
+    for line in ["PUT /v1/kv/b", &acquire, &acquire, "PUT /v1/kv/app/a?cas=0", "DELETE /v1/kv/app?recurse"] {
+        server.json("app", line, "secret").await;
+    }
+    let read = async || std::fs::read_to_string(server.directory.path().join("audit.log")).ok();
+    let text = eventually(async || read().await.filter(|it| it.contains("delete_ended") && it.ends_with('\n'))).await;
+    let lines =
+        text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).filter(|it| it["event"] == "write");
+    let lines = lines.map(|it| json!([it["operation"], it["keys"][0], it["outcome"], it["version"].is_u64()]));
+    let expected = json!([
+        ["lock", "consul/app/a", "applied", true],
+        ["lock", "consul/app/a", "unchanged", false],
+        ["put", "consul/app/a", "condition_failed", false],
+        ["delete", "consul/app/a", "applied", true],
+    ]);
+    assert_eq!((Value::from_iter(lines), text.contains("secret")), (expected, false));
+}
+
+#[tokio::test]
+async fn only_an_operator_sees_and_destroys_the_sessions_of_others() {
+    let server = Server::start().await;
+    let id = server.create_session().await;
+    let (info, destroy) = (format!("GET /v1/session/info/{id}"), format!("PUT /v1/session/destroy/{id}"));
+    assert_eq!(server.json("other", "GET /v1/session/list", "").await, json!([]));
+    for (user, line) in [("other", &*info), ("other", &destroy), ("operator", "PUT /v1/session/create")] {
+        assert_eq!(server.send(user, line, "").await.0, 403, "{user}: {line}");
+    }
+    for line in ["GET /v1/session/list", &info] {
+        assert_eq!(server.json("operator", line, "").await[0]["Name"], "job");
+    }
+    assert_eq!(server.json("operator", &destroy, "").await, true);
+    assert_eq!(server.json("app", &info, "").await, json!([]));
+}
