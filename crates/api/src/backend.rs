@@ -1,8 +1,10 @@
 //! The interface between the HTTP data API and the store.
 
 mod coordination;
+mod usage;
 
 pub use coordination::{SessionAction, SessionReply, SessionRequest, WatchEvents, WatchRequest};
+pub use usage::{LargestRequest, PartitionUsage, RecordRequest, Usage, UsageRequest};
 
 use crate::put_options::PutOptions;
 use bytes::Bytes;
@@ -63,6 +65,21 @@ pub trait Backend: Clone + Send + Sync + 'static {
         index: Version,
         until: Instant,
     ) -> impl Future<Output = Result<bool, Failure>> + Send;
+
+    /// Measures a prefix. Fails with [`Reason::Unavailable`] if the first count outlasts the deadline. That count
+    /// continues, so a later call succeeds.
+    fn usage(&self, request: Authorized<UsageRequest>) -> impl Future<Output = Result<Usage, Failure>> + Send;
+
+    /// Returns the largest and the fastest-growing partitions in one list, the largest first. Fails like
+    /// [`Self::usage`].
+    fn largest_partitions(
+        &self,
+        request: Authorized<LargestRequest>,
+    ) -> impl Future<Output = Result<Vec<PartitionUsage>, Failure>> + Send;
+
+    /// Returns true if the write would be answered from the record of its idempotency key, and so would change nothing.
+    /// The read is linearizable. A write without an idempotency key has no record.
+    fn is_recorded(&self, request: Authorized<RecordRequest>) -> impl Future<Output = Result<bool, Failure>> + Send;
 
     /// Takes a cut. If the future is dropped, the backend frees the cut.
     fn take_cut(&self, request: Authorized<CutRequest>) -> impl Future<Output = Result<CutReply, Failure>> + Send;

@@ -30,14 +30,15 @@ mod wait;
 mod watch;
 
 pub use backend::{
-    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, PutExtras, RangeRequest, ReadPath,
-    ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, SessionAction, SessionReply, SessionRequest, SweepRequest,
-    TxnRequest, WatchEvents, WatchRequest, WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, LargestRequest, PartitionUsage,
+    PutExtras, RangeRequest, ReadPath, ReadReply, ReadRequest, Reason, RecordRequest, ScanReply, ScanRequest,
+    SessionAction, SessionReply, SessionRequest, SweepRequest, TxnRequest, Usage, UsageRequest, WatchEvents,
+    WatchRequest, WriteReply, WriteRequest,
 };
 pub use handler::{Api, adapter};
 pub use metrics::ApiMetrics;
 pub use openapi::{openapi, openapi_of_service, scan_path, watch_path};
-pub use permissions::{check_step_permissions, check_write_permissions};
+pub use permissions::{check_step_permissions, check_usage_permissions, check_write_permissions};
 pub use put_options::PutOptions;
 pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};

@@ -2,8 +2,8 @@
 //! later executes, so the check and the execution cannot interpret a request differently.
 
 use crate::backend::{
-    CutPageRequest, CutRequest, RangeRequest, ReadRequest, ScanRequest, SessionRequest, SweepRequest, TxnRequest,
-    WatchRequest, WriteRequest,
+    CutPageRequest, CutRequest, LargestRequest, RangeRequest, ReadRequest, ScanRequest, SessionRequest, SweepRequest,
+    TxnRequest, UsageRequest, WatchRequest, WriteRequest,
 };
 use scatter_auth::{Keys, Permission, RequiresPermissions};
 use scatter_protocol::command::{Condition, Operation, Write};
@@ -84,6 +84,32 @@ impl RequiresPermissions for SessionRequest {
         let Self { action: _, owner: _, deadline: _ } = self;
         check(Permission::AnyWrite)
     }
+}
+
+impl RequiresPermissions for UsageRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { prefix, is_for_quota: _, deadline: _ } = self;
+        check_usage_permissions(prefix, &mut check)
+    }
+}
+
+impl RequiresPermissions for LargestRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { starts_with: _, limit: _, deadline: _ } = self;
+        check(Permission::Status)
+    }
+}
+
+/// Succeeds if `check` grants `status`, or permission to write or to read all keys with `prefix`.
+pub fn check_usage_permissions<E>(
+    prefix: &[u8],
+    check: &mut impl FnMut(Permission<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    let scan = Scan::prefix(prefix.to_vec()).unwrap_or(Scan::all());
+    let keys = scan.bounds().into();
+    check(Permission::Status)
+        .or_else(|_| check(Permission::WriteRange(keys)))
+        .or_else(|_| check(Permission::List(keys)))
 }
 
 impl RequiresPermissions for CutRequest {

@@ -4,9 +4,9 @@ mod attributes;
 mod coordination;
 
 use crate::backend::{
-    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, RangeRequest, ReadPath, ReadReply,
-    ReadRequest, Reason, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents,
-    WatchRequest, WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, LargestRequest, PartitionUsage,
+    RangeRequest, ReadPath, ReadReply, ReadRequest, Reason, RecordRequest, ScanReply, ScanRequest, SessionReply,
+    SessionRequest, SweepRequest, TxnRequest, Usage, UsageRequest, WatchEvents, WatchRequest, WriteReply, WriteRequest,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use scatter_protocol::session::SessionInfo;
 use scatter_protocol::time::LogTime;
 use scatter_protocol::txn::{Action, Branch, KeyRow, OpResult, Test, Transaction, TxnResult};
 use scatter_protocol::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion, Slot, Version};
+use scatter_protocol::usage::{MAX_LISTED, Prefix, top};
 use scatter_protocol::watch::{Abbreviation, Cursor, Event, WatchSpec};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -52,6 +53,7 @@ struct State {
     /// The version of the last write or delete of each key.
     changed: HashMap<Key, Version>,
     injected: VecDeque<InjectedResult>,
+    usage_failure: Option<Failure>,
     writes: Vec<WriteRequest>,
     records_writes: bool,
     cuts: HashMap<CutId, View>,
@@ -73,6 +75,10 @@ struct Stored {
 impl Stored {
     fn is_expired(&self) -> bool {
         self.expires.is_some_and(|end| end <= Instant::now())
+    }
+
+    fn bytes(&self, key: &Key) -> u64 {
+        (key.bytes().len() + self.found.value.len() + self.attributes.meta().len()) as u64
     }
 
     fn push_to(&self, rows: &mut RowsBuilder, key: &Key) {
@@ -103,6 +109,11 @@ impl MemoryBackend {
     /// Queues an injected result. Each request consumes one queued result, in order.
     pub fn inject(&self, injected: InjectedResult) {
         self.state.lock().injected.push_back(injected);
+    }
+
+    /// Makes `usage`, `largest_partitions` and `is_recorded` fail, until this is called with `None`.
+    pub fn fail_usage(&self, failure: Option<Failure>) {
+        self.state.lock().usage_failure = failure;
     }
 
     /// Starts recording write requests for [`Self::writes`].
@@ -242,6 +253,46 @@ impl Backend for MemoryBackend {
         self.state.lock().injected_failure()?;
         let is_newer = |(key, version): (&Key, &Version)| *version > index && request.scan.contains(key);
         Ok(self.wait_for(|state| index.0 > state.last || state.changed.iter().any(is_newer), until).await)
+    }
+
+    /// Unlike other requests, the three behind quotas consume no injected result, because they run in the background.
+    async fn usage(&self, request: Authorized<UsageRequest>) -> Result<Usage, Failure> {
+        Prefix::new(&request.prefix).map_err(|error| Failure::rejected(Reason::Malformed, error.to_string()))?;
+        let state = self.state.lock();
+        state.usage_failure.clone().map_or(Ok(()), Err)?;
+        let keys = state.keys.iter().filter(|(key, it)| key.bytes().starts_with(&request.prefix) && !it.is_expired());
+        let (keys, bytes) = keys.fold((0, 0), |(keys, bytes), (key, stored)| (keys + 1, bytes + stored.bytes(key)));
+        Ok(Usage { keys, bytes, is_exact: true })
+    }
+
+    async fn largest_partitions(&self, request: Authorized<LargestRequest>) -> Result<Vec<PartitionUsage>, Failure> {
+        let state = self.state.lock();
+        state.usage_failure.clone().map_or(Ok(()), Err)?;
+        let keys =
+            state.keys.iter().filter(|(key, it)| key.partition().starts_with(&request.starts_with) && !it.is_expired());
+        let shares = keys.map(|(key, stored)| PartitionUsage {
+            partition: Bytes::copy_from_slice(key.partition()),
+            keys: 1,
+            bytes: stored.bytes(key),
+            bytes_per_second: 0,
+        });
+        Ok(top(shares.collect(), request.limit.clamp(1, MAX_LISTED)))
+    }
+
+    async fn is_recorded(&self, request: Authorized<RecordRequest>) -> Result<bool, Failure> {
+        let state = self.state.lock();
+        state.usage_failure.clone().map_or(Ok(()), Err)?;
+        Ok(match request.into_inner() {
+            RecordRequest::Write(WriteRequest { operation, idempotency, .. }) => idempotency.is_some_and(|it| {
+                operation
+                    .keys()
+                    .into_iter()
+                    .any(|key| state.records.contains_key(&(key.clone(), it.method, it.key.clone())))
+            }),
+            RecordRequest::Txn(request) => {
+                request.idempotency_key.is_some_and(|id| state.transactions.contains_key(&id))
+            }
+        })
     }
 
     async fn take_cut(&self, _request: Authorized<CutRequest>) -> Result<CutReply, Failure> {

@@ -21,6 +21,7 @@
 //!
 //! The [`txn`] module has transactions, counters and batches over any keys. The [`watch`] module has streams of changes
 //! and local mirrors, and the [`session`] module has sessions, locks and leader elections.
+//! [`Client::usage`] measures a prefix.
 //!
 //! Any voter of a group can serve a linearizable read. The client reads from the leader by default, spreads the reads
 //! of a hot group over all voters, and prefers its own zone after [`Client::set_zone`].
@@ -68,6 +69,7 @@ mod survey;
 mod throttle;
 mod trace;
 pub mod txn;
+pub mod usage;
 mod wait;
 mod walk;
 pub mod watch;

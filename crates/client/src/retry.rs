@@ -151,6 +151,8 @@ pub(crate) struct RetryLoop<'a, W> {
     last_error: Option<Reason>,
     /// True if the leader's wire version is too old for the request.
     is_unsupported: bool,
+    /// The voters whose wire version is too old for a request that any voter may serve.
+    old_voters: Vec<NodeId>,
     reconnected: bool,
     attempts: u32,
     backoffs: u32,
@@ -192,6 +194,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             stop_reason: None,
             last_error: None,
             is_unsupported: false,
+            old_voters: Vec::new(),
             reconnected: false,
             attempts: 0,
             backoffs: 0,
@@ -342,6 +345,12 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         if !connection.supports(&body) {
             if target.is_member {
                 return self.fall_back_to_leader(None);
+            }
+            if self.work.accepts_any_voter() {
+                self.old_voters.push(target.node);
+                if self.has_voter_left() {
+                    return self.send();
+                }
             }
             let text = format!("node {} runs a release without scans and long polls; upgrade it", target.node);
             self.stop_reason = Some(Reason::Unavailable(text));

@@ -203,6 +203,9 @@ impl Shared {
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
             | ReplyBody::SessionsFound { .. }
+            | ReplyBody::Usage { .. }
+            | ReplyBody::Partitions { .. }
+            | ReplyBody::Recorded { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::Description { .. } => {
                 return Err(NodeError::Failed(format!("node {node} sent an unexpected reply")));
@@ -272,6 +275,9 @@ impl Shared {
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
             | ReplyBody::SessionsFound { .. }
+            | ReplyBody::Usage { .. }
+            | ReplyBody::Partitions { .. }
+            | ReplyBody::Recorded { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))

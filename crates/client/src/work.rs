@@ -72,6 +72,10 @@ pub(crate) trait Work {
     fn outlasts_overload(&self) -> bool {
         false
     }
+    /// Returns true if another voter may serve the request in place of a leader whose release is too old for it.
+    fn accepts_any_voter(&self) -> bool {
+        false
+    }
     fn ended(&mut self, ended: AttemptResult) -> NextStep<Self::Output>;
     /// Returns the result to report if the leader's release is too old for the request, or `None` to fail instead.
     fn unsupported(&self) -> Option<Self::Output> {

@@ -219,6 +219,10 @@ impl<S: Store> Applier<S> {
         self.machines.get_mut(&group)
     }
 
+    pub(crate) fn machines_mut(&mut self) -> impl Iterator<Item = &mut StateMachine<S>> {
+        self.machines.values_mut()
+    }
+
     /// Iterates over the groups that have sessions.
     pub(crate) fn session_groups(&self) -> impl Iterator<Item = GroupId> {
         self.machines.iter().filter(|(_, it)| !it.transactions().sessions().is_empty()).map(|(group, _)| *group)

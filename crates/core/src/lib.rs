@@ -86,5 +86,5 @@ pub use effects::Effects;
 pub use input::Input;
 pub use node::{Boot, Node};
 pub use scatter_protocol::{
-    attempts, attributes, codec, codec_enum, codec_struct, command, ring, rng, scan, session, time, types, wait,
+    attempts, attributes, codec, codec_enum, codec_struct, command, ring, rng, scan, session, time, types, usage, wait,
 };

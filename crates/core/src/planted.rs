@@ -1004,6 +1004,12 @@ bugs! {
     ArrivingPromiseAbandoned => "arriving-promise-abandoned",
     /// A snapshot's receiver repeats its request while the chunk is arriving.
     ArrivingChunkRequestedAgain => "arriving-chunk-requested-again",
+    /// The count of a prefix replaces its tally, and so loses the writes since the view was pinned.
+    CountMissesWrites => "count-misses-writes",
+    /// The parent of a split keeps the whole tally of a prefix, although the child inherits half of it.
+    SplitDoublesTally => "split-doubles-tally",
+    /// The target keeps its tally of a prefix of which it has gained more keys.
+    TallyIgnoresGainedRange => "tally-ignores-gained-range",
 }
 
 scatter_protocol::bug_switch!();

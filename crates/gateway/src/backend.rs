@@ -5,13 +5,14 @@ mod sessions;
 use crate::request_client::RequestClient;
 use futures::TryStreamExt as _;
 use scatter_api::{
-    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, RangeRequest, ReadPath, ReadReply,
-    ReadRequest, Reason, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents,
-    WatchRequest, WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, LargestRequest, PartitionUsage,
+    RangeRequest, ReadPath, ReadReply, ReadRequest, Reason, RecordRequest, ScanReply, ScanRequest, SessionReply,
+    SessionRequest, SweepRequest, TxnRequest, Usage, UsageRequest, WatchEvents, WatchRequest, WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
 use scatter_client::range::{RangeError, Snapshot};
 use scatter_client::txn::TxnError;
+use scatter_client::usage::UsageError;
 use scatter_client::watch::WatchFailure;
 use scatter_client::{
     Attributes, Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason,
@@ -23,6 +24,7 @@ use scatter_protocol::ring::Position;
 use scatter_protocol::scan::Page;
 use scatter_protocol::txn::{OpErrorKind, TxnResult};
 use scatter_protocol::types::ClusterId;
+use scatter_protocol::usage::RecordQuery;
 use scatter_protocol::watch::{Abbreviation, Cursor, MAX_GROUPS, WatchSpec, is_before};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -110,6 +112,26 @@ impl Backend for ClientBackend {
         let changed =
             tokio::time::timeout_at(request.deadline.into(), self.client.range_changed(&request.scan, index, wait));
         changed.await.unwrap_or(Err(RangeError::Failed { reason: ClientReason::Deadline })).map_err(range_failure)
+    }
+
+    async fn usage(&self, request: Authorized<UsageRequest>) -> Result<Usage, Failure> {
+        let (client, timeout) = (self.client.clone().with_flow(request.flow()), time_left(request.deadline));
+        let usage = match request.is_for_quota {
+            true => client.usage_for_quota(&request.prefix, timeout).await,
+            false => client.usage(&request.prefix, timeout).await,
+        };
+        usage.map(|it| Usage { keys: it.keys, bytes: it.bytes, is_exact: it.is_exact }).map_err(usage_failure)
+    }
+
+    async fn largest_partitions(&self, request: Authorized<LargestRequest>) -> Result<Vec<PartitionUsage>, Failure> {
+        let (client, timeout) = (self.client.clone().with_flow(request.flow()), time_left(request.deadline));
+        client.largest_partitions(&request.starts_with, request.limit, timeout).await.map_err(usage_failure)
+    }
+
+    async fn is_recorded(&self, request: Authorized<RecordRequest>) -> Result<bool, Failure> {
+        let Some((query, deadline)) = record_query(&request) else { return Ok(false) };
+        let client = self.client.clone().with_flow(request.flow());
+        client.is_recorded(query, time_left(deadline)).await.map_err(usage_failure)
     }
 
     async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
@@ -295,6 +317,34 @@ fn range_failure(error: RangeError) -> Failure {
         RangeError::Unsupported => Reason::UpgradeIncomplete,
         RangeError::Failed { reason: ClientReason::Deadline } => Reason::Unavailable,
         RangeError::Failed { reason } => return refused(reason),
+        _ => Reason::Internal,
+    };
+    Failure::rejected(reason, error.to_string())
+}
+
+/// Returns the query for a write's idempotency record with its deadline, or `None` if the write is never recorded.
+fn record_query(request: &RecordRequest) -> Option<(RecordQuery, Instant)> {
+    match request {
+        RecordRequest::Write(WriteRequest { operation, extras, idempotency, deadline }) => {
+            let (key, idempotency) = (operation.keys().into_iter().next()?.clone(), idempotency.as_ref()?);
+            let query = match extras {
+                Some(_) => RecordQuery::of_extended_put(key, idempotency.key.clone()),
+                None => RecordQuery::of_write(key, idempotency),
+            };
+            Some((query, *deadline))
+        }
+        RecordRequest::Txn(TxnRequest { transaction, owner: _, idempotency_key, deadline }) => {
+            Some((RecordQuery::of_transaction(transaction, idempotency_key.clone()?)?, *deadline))
+        }
+    }
+}
+
+fn usage_failure(error: UsageError) -> Failure {
+    let reason = match error {
+        UsageError::Invalid(_) => Reason::Malformed,
+        UsageError::Counting => Reason::Unavailable,
+        UsageError::Unsupported => Reason::UpgradeIncomplete,
+        UsageError::Failed { reason } => return refused(reason),
         _ => Reason::Internal,
     };
     Failure::rejected(reason, error.to_string())

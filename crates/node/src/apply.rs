@@ -17,12 +17,14 @@ mod replies;
 mod snapshot_reader;
 mod store_format;
 mod transactions;
+mod usage;
 mod watches;
 
 pub use cuts::ViewRequest;
 pub use flusher::start_flusher;
 pub use long_polls::{LongPollJob, LongPollWaiter};
 pub use transactions::TxnJob;
+pub use usage::UsageJob;
 pub use watches::WatchJob;
 
 use crate::events::{Event, Inbox, Waiter};
@@ -56,6 +58,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 use transactions::Parked;
+use usage::UsageThreads;
 use watches::PollSender;
 
 /// The delay before a failed store operation is retried.
@@ -92,6 +95,8 @@ pub enum Job {
     CutView(Box<ViewRequest>),
     /// Runs the watch server.
     Watch(Box<WatchJob>),
+    /// Measures a prefix.
+    Usage(Box<UsageJob>),
     /// Ends a group's long polls and lock waits, because this node is no longer its leader.
     Deposed(GroupId),
     /// Attaches each new replica's `ReadGate` to its state machine. The gate tells other threads whether they may
@@ -263,6 +268,7 @@ struct Worker {
     inbox: Arc<Inbox>,
     snapshot_reader: SnapshotReader,
     count_thread: ThreadPool,
+    usage_threads: UsageThreads,
     lookahead: Lookahead,
     /// The handle of this worker, once it has a thread.
     handle: Option<ApplyHandle>,
@@ -306,6 +312,7 @@ impl Worker {
         Ok(Self {
             snapshot_reader: SnapshotReader::start(&serving, inbox.clone(), snapshot_bytes_per_second)?,
             count_thread: ThreadPool::new("count", 1)?,
+            usage_threads: UsageThreads::start()?,
             lookahead: Lookahead::default(),
             progress: serving.watchdog.apply.clone(),
             handle: None,
@@ -381,6 +388,7 @@ impl Worker {
                 Job::Txn(job) => self.handle_txn_job(*job),
                 Job::CutView(request) => drop(request.reply.send(self.applier.cut_view(&request.cursor))),
                 Job::Watch(job) => self.handle_watch_job(*job),
+                Job::Usage(job) => self.handle_usage_job(*job),
                 Job::Deposed(group) => self.on_deposed(group),
                 Job::Attach(gates) => {
                     let groups = gates.iter().map(|(group, _)| *group).collect();
@@ -477,6 +485,7 @@ impl Worker {
             // the core uses that level to choose when to retry the snapshot.
             self.check_disk_space();
         }
+        *self.serving.copies.lock() = self.applier.copies().collect();
         let moved = done.moved.clone();
         self.finish(done);
         moved.into_iter().for_each(|group| self.fail_orphaned_waiters(group));
@@ -583,6 +592,15 @@ impl Worker {
             self.count_deleted(&run, stored);
             if let Some(stats) = self.stats.get(&run.group) {
                 run.entries.iter().for_each(|(_, entry)| stats.on_applied(entry));
+                // A range change or a recount changes the counter, but not the data.
+                if let Some(([before, _], [after, _])) = stored.zip(self.stored_bytes(run.group))
+                    && run
+                        .entries
+                        .iter()
+                        .all(|(_, entry)| matches!(entry.kind, EntryKind::Commands | EntryKind::Expire))
+                {
+                    stats.on_grown(after.wrapping_sub(before).cast_signed());
+                }
             }
             self.apply_done(run.group, done, &mut results);
             self.serving.counts.on_applied(run.entries.len(), begun - since, begun.elapsed());

@@ -6,9 +6,9 @@
 
 use crate::service::NodeService;
 use scatter_api::{
-    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Failure, RangeRequest, ReadReply, ReadRequest,
-    ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents, WatchRequest,
-    WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Failure, LargestRequest, PartitionUsage, RangeRequest,
+    ReadReply, ReadRequest, RecordRequest, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest,
+    TxnRequest, Usage, UsageRequest, WatchEvents, WatchRequest, WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
 use scatter_client::range::Snapshot;
@@ -152,6 +152,18 @@ impl Backend for NodeBackend {
         until: Instant,
     ) -> Result<bool, Failure> {
         self.routed.range_changed(request, index, until).await
+    }
+
+    async fn usage(&self, request: Authorized<UsageRequest>) -> Result<Usage, Failure> {
+        self.routed.usage(request).await
+    }
+
+    async fn largest_partitions(&self, request: Authorized<LargestRequest>) -> Result<Vec<PartitionUsage>, Failure> {
+        self.routed.largest_partitions(request).await
+    }
+
+    async fn is_recorded(&self, request: Authorized<RecordRequest>) -> Result<bool, Failure> {
+        self.routed.is_recorded(request).await
     }
 
     async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {

@@ -1,7 +1,7 @@
 //! The driver's inbox, its events, and the reply handles of waiting requests.
 
 use crate::admission::{Origin, Permit};
-use crate::apply::{LongPollJob, TxnJob, ViewRequest, WatchJob};
+use crate::apply::{LongPollJob, TxnJob, UsageJob, ViewRequest, WatchJob};
 use crate::request_trace::{Step, TracedWaiter};
 use crate::storage::fsync::LogEvent;
 use crate::transport::Responder;
@@ -263,6 +263,8 @@ pub enum Event {
     CutView(Box<ViewRequest>),
     /// A job for the watch server, to forward to the apply thread.
     Watch(Box<WatchJob>),
+    /// A query for the usage of a prefix.
+    Usage(Box<UsageJob>),
     /// A request for a membership change.
     ChangeMembers {
         /// The group.

@@ -50,6 +50,7 @@ impl TracedWaiter {
             ClientBody::Sessions { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
                 "sessions"
             }
+            ClientBody::Usage { .. } | ClientBody::Partitions { .. } | ClientBody::FindRecord { .. } => "usage",
             ClientBody::Traced { .. } => "request",
         };
         Self { trace, what, waiter, arrived: Instant::now(), reached: [None; 3] }
@@ -120,6 +121,9 @@ fn answer(body: &ReplyBody) -> &'static str {
         | ReplyBody::Woken { .. }
         | ReplyBody::Left
         | ReplyBody::SessionsFound { .. }
+        | ReplyBody::Usage { .. }
+        | ReplyBody::Partitions { .. }
+        | ReplyBody::Recorded { .. }
         | ReplyBody::SessionChecked { .. } => "done",
         ReplyBody::Timed { .. } => "times",
     }

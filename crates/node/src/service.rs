@@ -8,11 +8,13 @@ mod admin;
 mod cuts;
 mod drain_marker;
 mod pages;
+mod partitions;
 mod reads;
 mod reports;
 pub(crate) mod session_guard;
 mod sessions;
 mod transactions;
+mod usage;
 mod watches;
 
 pub(crate) use pages::MAX_PAGES;
@@ -29,6 +31,7 @@ use crate::transport::{ClientService, IncomingRequest};
 use bytes::Bytes;
 use drain_marker::DrainMarker;
 use pages::PageReaders;
+use partitions::Censuses;
 use reports::Reports;
 use scatter_core::admission::Demand;
 use scatter_core::codec::Decode;
@@ -42,6 +45,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
+use usage::UsageLimits;
 
 /// The maximum number of concurrent searches for a split point.
 const MAX_MIDPOINT_SEARCHES: usize = 2;
@@ -60,6 +64,8 @@ pub struct NodeService {
     midpoint_searches: Arc<Semaphore>,
     page_readers: Arc<PageReaders>,
     reports: Arc<Reports>,
+    censuses: Arc<Censuses>,
+    usage_limits: Arc<UsageLimits>,
     /// See [`transactions::MAX_PART_READS`].
     part_reads: Arc<Semaphore>,
     /// Limits concurrent long polls.
@@ -105,6 +111,8 @@ impl NodeService {
             midpoint_searches,
             page_readers,
             reports: Arc::new(Reports::start()?),
+            censuses: Arc::new(Censuses::start()?),
+            usage_limits: Arc::new(UsageLimits::new()),
             part_reads: Arc::new(Semaphore::new(transactions::MAX_PART_READS)),
             waiters,
             watch_polls: Arc::new(Semaphore::new(MAX_WATCH_POLLS)),
@@ -158,6 +166,9 @@ impl NodeService {
             ClientBody::LookUpSessions { ids } => self.look_up_sessions(ids, waiter),
             ClientBody::CheckSession { id, writable } => self.check_session(id, writable, waiter),
             ClientBody::Sessions { list } => self.list_sessions(*list, waiter),
+            ClientBody::Usage { query } => self.usage(*query, waiter),
+            ClientBody::Partitions { query } => self.partitions(*query, waiter),
+            ClientBody::FindRecord { query } => self.find_record(*query, waiter),
             ClientBody::Traced { request } => {
                 let Traced { trace, body } = *request;
                 let traced = TracedWaiter::new(trace, &body, waiter);

@@ -7,9 +7,11 @@
 
 mod deferred;
 mod hints;
+mod hot_keys;
 mod leaders;
 mod stats;
 
+pub use hot_keys::{HotKeys, HotName, MAX_HOT};
 pub use leaders::{Leaders, Leadership};
 pub use stats::ReplicaStats;
 
@@ -351,6 +353,8 @@ pub struct ServingState {
     pub former_addresses: ArcSwap<Vec<String>>,
     /// The routing table. It is filled from gossip, and from the routes to distant groups that local leaders keep.
     routes: RwLock<RoutingTable>,
+    /// The received and the total bytes of each replica that is being copied to this node.
+    pub copies: Mutex<BTreeMap<GroupId, (u64, u64)>>,
     /// The recent policy decisions.
     pub policies: Mutex<DecisionLog>,
     /// The node's recent campaigns, and its replicas without a leader.
@@ -396,6 +400,7 @@ impl ServingState {
             view: ArcSwap::default(),
             former_addresses: ArcSwap::default(),
             routes: RwLock::new(RoutingTable::new(MAX_NODE_ROUTES)),
+            copies: Mutex::default(),
             policies: Mutex::default(),
             elections: Mutex::default(),
             broken_forwarding: ArcSwap::default(),

@@ -3,11 +3,11 @@
 use crate::admin_plans::range;
 use crate::policy_runner::{DecisionRecord, action_name};
 use crate::resources::NodeLoad;
-use crate::serving::{PendingOperation, ReplicaView, ServingState};
-use axum::extract::State;
+use crate::serving::{HotName, MAX_HOT, PendingOperation, ReplicaView, ServingState};
+use axum::extract::{Extension, State};
 use axum::response::IntoResponse;
 use axum::routing::get;
-use scatter_auth::Permission;
+use scatter_auth::{Caller, Permission};
 use scatter_client::Client;
 use scatter_core::degradation::{Degraded, Resource};
 use scatter_core::group::{Configuration, Link, Links, Role};
@@ -163,6 +163,7 @@ pub fn paths() -> Value {
             },
         },
     });
+    schema["properties"]["replicas"]["items"]["properties"] = replica_properties();
     schema["properties"]["settings"] =
         json!({ "type": "object", "description": "The settings that should be equal on all nodes, by key." });
     schema["properties"]["incoming"] =
@@ -185,6 +186,37 @@ pub fn paths() -> Value {
     } } })
 }
 
+fn replica_properties() -> Value {
+    let share = |text: &str| json!({ "type": "integer", "description": text });
+    let names = |text: &str| {
+        let properties = json!({
+            "name": { "type": "string", "description": "The name, with escapes if it is not UTF-8." },
+            "read_permille": share("The share of the group's sampled reads, in thousandths."),
+            "write_permille": share("The share of the group's sampled writes, in thousandths."),
+        });
+        let items = json!({ "type": "object", "properties": properties });
+        json!({ "type": "array", "items": items, "maxItems": MAX_HOT, "description": text })
+    };
+    json!({
+        "hot": {
+            "type": ["object", "null"],
+            "description": "Set if the node leads the group, and the group is busy.",
+            "properties": {
+                "partitions": names("The partitions with at least 5 % of the reads or writes, the hottest first."),
+                "keys": names("The same for the keys that the user may read."),
+            },
+        },
+        "copy": {
+            "type": ["object", "null"],
+            "description": "Set while the node receives a copy of the group's data.",
+            "properties": {
+                "copied_bytes": { "type": "integer", "description": "The received bytes of keys and values." },
+                "total_bytes": { "type": "integer", "description": "The group's size, which can be an estimate." },
+            },
+        },
+    })
+}
+
 fn degraded(Degraded { resource, latency, peers_latency }: Degraded) -> Value {
     let [own, peers] = [latency, peers_latency].map(|delay| delay.as_micros() as f64 / 1000.0);
     json!({ "resource": resource.name(), "latency_ms": own, "peers_latency_ms": peers })
@@ -201,10 +233,16 @@ fn stalls(serving: &ServingState, own: NodeId) -> Vec<Value> {
     serving.watchdog.stall(Instant::now()).map(local).into_iter().chain(view.stalled_voters.iter().map(voter)).collect()
 }
 
-/// Returns the JSON body of `/v1/status`. If `only` is set, the replicas of other groups are omitted.
+/// Returns the JSON body of `/v1/status`. If `only` is set, the replicas of other groups are omitted. A hot key
+/// is listed only if `shows_key` accepts it.
 #[must_use]
-pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>) -> Value {
-    let view = serving.view.load();
+pub fn status(
+    serving: &ServingState,
+    identity: &Identity,
+    only: Option<GroupId>,
+    shows_key: impl Fn(&[u8]) -> bool,
+) -> Value {
+    let (view, copies) = (serving.view.load(), serving.copies.lock().clone());
     let replicas: Vec<Value> = view
         .replicas
         .iter()
@@ -213,6 +251,9 @@ pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>
             let replica = serving.group(status.replica.group);
             let stats = replica.as_ref().map(|replica| &replica.stats);
             let checked = serving.check_history.get(status.replica.group);
+            let hot = replica.as_deref().filter(|_| status.role == "leader").and_then(|it| hot(it, &shows_key));
+            let copy = copies.get(&status.replica.group);
+            let copy = copy.map(|(copied, total)| json!({ "copied_bytes": copied, "total_bytes": total }));
             json!({
                 "group": status.replica.group.to_string(),
                 "incarnation": status.replica.incarnation.0,
@@ -242,6 +283,8 @@ pub fn status(serving: &ServingState, identity: &Identity, only: Option<GroupId>
                 "damaged": replica.as_ref().is_some_and(|replica| replica.is_damaged),
                 "load_permille": stats.map(|stats| stats.load_permille.load(Ordering::Relaxed)),
                 "hot_spot": replica.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),
+                "hot": hot,
+                "copy": copy,
                 "pending": replica.as_ref().and_then(|replica| replica.pending.as_ref()).map(pending),
             })
         })
@@ -340,6 +383,17 @@ fn hot_spot(replica: &ReplicaView) -> Option<Value> {
         HotSpot::Partition { share_permille } => ("partition", share_permille),
     };
     Some(json!({ "kind": kind, "share_permille": share_permille }))
+}
+
+fn hot(replica: &ReplicaView, shows_key: impl Fn(&[u8]) -> bool) -> Option<Value> {
+    let [partitions, mut keys] = replica.stats.hot_keys.hottest(&replica.range)?;
+    keys.retain(|(key, _)| shows_key(key));
+    let entry = |(name, [reads, writes]): HotName| {
+        let name = String::from_utf8(name).unwrap_or_else(|error| error.as_bytes().escape_ascii().to_string());
+        json!({ "name": name, "read_permille": reads, "write_permille": writes })
+    };
+    let [partitions, keys] = [partitions, keys].map(|list| list.into_iter().map(entry).collect::<Value>());
+    Some(json!({ "partitions": partitions, "keys": keys }))
 }
 
 fn decision(record: &DecisionRecord) -> Value {
@@ -454,7 +508,10 @@ pub fn routes(serving: Arc<ServingState>, identity: Identity) -> Routes {
     Routes::default().route("/v1/status", Permission::Status, get(show)).with_state(state)
 }
 
-async fn show(State((serving, identity)): State<(Arc<ServingState>, Arc<Identity>)>) -> impl IntoResponse {
-    let body = status(&serving, &identity, None).to_string();
+async fn show(
+    State((serving, identity)): State<(Arc<ServingState>, Arc<Identity>)>,
+    Extension(caller): Extension<Caller>,
+) -> impl IntoResponse {
+    let body = status(&serving, &identity, None, |key| caller.may(Permission::Read(key))).to_string();
     ([(axum::http::header::CONTENT_TYPE, "application/json")], body)
 }

@@ -5,6 +5,7 @@
 //! * [`admission`] ranks and queues requests under overload.
 //! * [`placement`] chooses the nodes for new replicas.
 //! * [`chain`] has the rules of continuous backups.
+//! * [`usage`] has the reads behind usage reports and quotas.
 //! * [`attempts`], [`txn`], [`cut`], [`watch`], [`session`] and [`wait`] have the messages and the client's state
 //!   machines. The client library and the simulator both run these state machines.
 //!
@@ -31,5 +32,6 @@ pub mod session;
 pub mod time;
 pub mod txn;
 pub mod types;
+pub mod usage;
 pub mod wait;
 pub mod watch;

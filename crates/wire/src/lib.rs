@@ -31,6 +31,7 @@
 //! | 8 | `WatchHistory`; `CheckSession`; replica checks; a `CutPage` for any view; extended puts and attributes |
 //! | 9 | extended handshakes and `Progress` between nodes; `IdempotencyFull`; `LookUpSessions`; feature level 8 |
 //! | 10 | `AdminRequest::GroupStatus`; [flows](flow) that declare a job |
+//! | 11 | the data connection between nodes; `ClientBody::Usage`, `Partitions` and `FindRecord`, and their replies |
 //!
 //! * [`frame`]: length-prefixed frames and their buffers.
 //! * [`hello`] and [`handshake`]: identification and version negotiation.

@@ -13,6 +13,7 @@ use scatter_protocol::txn::TxnOutcome;
 use scatter_protocol::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
+use scatter_protocol::usage::{GroupPartitions, GroupUsage};
 use scatter_protocol::wait::Wakeup;
 use scatter_protocol::watch::{HistoryPage, PollReply};
 use scatter_protocol::{codec_enum, codec_struct};
@@ -254,6 +255,21 @@ pub enum ReplyBody {
         /// The changes and subscriptions.
         page: Box<HistoryPage>,
     },
+    /// The reply to [`crate::request::ClientBody::Usage`].
+    Usage {
+        /// The group's range and its share.
+        usage: Box<GroupUsage>,
+    },
+    /// The reply to [`crate::request::ClientBody::Partitions`].
+    Partitions {
+        /// The group's range and its partitions.
+        partitions: Box<GroupPartitions>,
+    },
+    /// The reply to [`crate::request::ClientBody::FindRecord`].
+    Recorded {
+        /// True if a retry of the write would not be executed.
+        is_recorded: bool,
+    },
 }
 
 codec_enum!(ReplyBody {
@@ -275,6 +291,9 @@ codec_enum!(ReplyBody {
     16 => WatchHistory { page },
     17 => SessionChecked { is_writable },
     18 => SessionsFound { lookups },
+    19 => Usage { usage },
+    20 => Partitions { partitions },
+    21 => Recorded { is_recorded },
 });
 
 /// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
@@ -324,6 +343,9 @@ impl ReplyBody {
             | Self::WatchHistory { .. }
             | Self::Sessions { .. }
             | Self::SessionsFound { .. }
+            | Self::Usage { .. }
+            | Self::Partitions { .. }
+            | Self::Recorded { .. }
             | Self::SessionChecked { .. } => {}
         }
     }

@@ -13,6 +13,7 @@ use scatter_protocol::scan::{PageLimits, Scan};
 use scatter_protocol::session::{ListSessions, SessionId};
 use scatter_protocol::txn::{TxnCommand, TxnRequest};
 use scatter_protocol::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, RangeVersion, RequestId};
+use scatter_protocol::usage::{PartitionQuery, RecordQuery, UsageQuery};
 use scatter_protocol::wait::Ask;
 use scatter_protocol::watch::{HistoryRequest, Poll, Query, Subscription};
 use scatter_protocol::{codec_enum, codec_struct};
@@ -147,6 +148,21 @@ pub enum ClientBody {
         /// The inclusive start and exclusive end of each range of keys, sorted by start.
         writable: Vec<(Bytes, Bytes)>,
     },
+    /// Asks any voter for its group's share of a prefix.
+    Usage {
+        /// The prefix, and a position of the group.
+        query: Box<UsageQuery>,
+    },
+    /// Asks any voter for the largest and the fastest-growing partitions of its group.
+    Partitions {
+        /// A position of the group, the filter and the limit.
+        query: Box<PartitionQuery>,
+    },
+    /// Asks any voter whether a write has an idempotency record. The read is linearizable.
+    FindRecord {
+        /// The write's key and idempotency key.
+        query: Box<RecordQuery>,
+    },
 }
 
 codec_enum!(ClientBody {
@@ -170,6 +186,9 @@ codec_enum!(ClientBody {
     18 => WatchHistory { request },
     19 => CheckSession { id, writable },
     20 => LookUpSessions { ids },
+    21 => Usage { query },
+    22 => Partitions { query },
+    23 => FindRecord { query },
 });
 
 impl ClientBody {
@@ -201,6 +220,9 @@ impl ClientBody {
             | Self::WatchHistory { .. }
             | Self::CheckSession { .. }
             | Self::LookUpSessions { .. }
+            | Self::Usage { .. }
+            | Self::Partitions { .. }
+            | Self::FindRecord { .. }
             | Self::Sessions { .. } => None,
         }
     }
@@ -247,6 +269,7 @@ impl ClientBody {
             Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
             Self::WatchHistory { .. } | Self::CheckSession { .. } => 8,
             Self::LookUpSessions { .. } => 9,
+            Self::Usage { .. } | Self::Partitions { .. } | Self::FindRecord { .. } => 11,
         }
     }
 }

@@ -106,6 +106,9 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::Sessions { .. }
         | ClientBody::CheckSession { .. }
         | ClientBody::LookUpSessions { .. }
+        | ClientBody::Usage { .. }
+        | ClientBody::Partitions { .. }
+        | ClientBody::FindRecord { .. }
         | ClientBody::Traced { .. } => panic!("not a write"),
     }
 }

@@ -154,6 +154,9 @@ impl<W: Work> RetryLoop<'_, W> {
             | ReplyBody::NoView { .. }
             | ReplyBody::Sessions { .. }
             | ReplyBody::SessionsFound { .. }
+            | ReplyBody::Usage { .. }
+            | ReplyBody::Partitions { .. }
+            | ReplyBody::Recorded { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Description { .. }

@@ -393,6 +393,9 @@ impl Cluster {
             ClientBody::Sessions { .. }
             | ClientBody::CheckSession { .. }
             | ClientBody::LookUpSessions { .. }
+            | ClientBody::Usage { .. }
+            | ClientBody::Partitions { .. }
+            | ClientBody::FindRecord { .. }
             | ClientBody::WatchHistory { .. } => None,
             ClientBody::Watch { poll } if self.leads(id) => Some(self.poll(poll)),
             ClientBody::Watch { .. } => Some(self.reject(Refusal::NotLeader)),

@@ -117,6 +117,11 @@ impl<S: Store> Sinks<S> {
 }
 
 impl<S: Store> Applier<S> {
+    /// Iterates over the incoming snapshots, each with its [progress](SnapshotSink::copied_bytes).
+    pub fn copies(&self) -> impl Iterator<Item = (GroupId, (u64, u64))> {
+        self.sinks.active.iter().filter_map(|(group, sink)| Some((*group, sink.copied_bytes()?)))
+    }
+
     /// Returns true if a deferred chunk can be stored now, for example because a bulk load has finished.
     #[must_use]
     pub fn has_deferred(&self) -> bool {

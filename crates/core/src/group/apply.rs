@@ -13,6 +13,7 @@ use super::kv::RecentWrites;
 use super::lanes::Lanes;
 use super::limits::Limits;
 use super::tablets::Location;
+use super::tallies::Tallies;
 use super::txn::TxnTable;
 use super::{Configuration, GroupState, Link, TabletMap};
 use crate::codec::{Decode, Encode};
@@ -92,6 +93,7 @@ pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) transactions: &'a mut TxnTable,
     pub(super) scratch: &'a mut Scratch,
     pub(super) feed: &'a Feed,
+    pub(super) tallies: &'a mut Tallies,
     /// This batch's changes of watched keys. They enter the feed once the batch is in the store.
     pub(super) changes: Vec<Record>,
     pub(super) batch: S::Batch,

@@ -19,16 +19,17 @@ mod surplus;
 use super::apply::ApplyContext;
 use super::count::non_negative;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt, undecodable, unversioned, versioned};
-use super::tablets::{Location, MAX_DEADLINE, shifted};
+use super::tablets::{Location, MAX_DEADLINE, TabletMap, shifted};
 use crate::codec::Decode;
 use crate::codec_struct;
 use crate::command::{Command, CommandOutcome, Idempotency, Outcome};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{Key, Position};
-use crate::store::{Batch, Store, StoreError, Visit};
+use crate::store::{Batch, Read, Store, StoreError, Visit};
 use crate::time::LogTime;
 use crate::txn::{Action, Commit, TxnOutcome};
-use crate::types::{TabletId, Version};
+use crate::types::{FeatureLevel, TabletId, Version};
+use crate::usage::RecordQuery;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -168,6 +169,28 @@ pub(super) fn parse_suffix(suffix: &[u8]) -> Option<(Key, u8, Bytes)> {
 /// Returns the deadline index key for the record with the key suffix `suffix`.
 pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), suffix: &[u8]) -> Vec<u8> {
     layout::deadline_key(tablet, Keyspace::IdempotencyDeadlines, age, suffix)
+}
+
+/// Returns true if the group would answer the write from a record instead of executing it, or `None` for a key outside
+/// `tablets`. A record of a different request also counts, because it makes the write fail.
+pub fn is_recorded(
+    read: &impl Read,
+    tablets: &TabletMap,
+    level: FeatureLevel,
+    query: &RecordQuery,
+) -> Result<Option<bool>, StoreError> {
+    let RecordQuery { key, method, idempotency_key, is_extended_put } = query;
+    let Some(piece) = tablets.find(&key.position().0) else { return Ok(None) };
+    let get = |method| {
+        read.get(&layout::data_key(piece.tablet, Keyspace::Idempotency, &key_suffix(key, method, idempotency_key)))
+    };
+    let has_own = get(*method)?.is_some();
+    if has_own || *method != TRANSACTION || level < FeatureLevel::RETENTION {
+        return Ok(Some(has_own));
+    }
+    // This is the rule of `replayed_commit`.
+    let of_put = get(PUT)?.map(Record::parse).transpose()?;
+    Ok(Some(of_put.is_some_and(|record| *is_extended_put || matches!(record.outcome, CommandOutcome::Txn(_)))))
 }
 
 impl<S: Store> super::StateMachine<S> {

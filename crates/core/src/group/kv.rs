@@ -10,10 +10,11 @@ use super::value::{Extras, FORMAT, HEADER_BYTES, ValueHeader};
 use crate::attributes::Attributes;
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};
-use crate::ring::Key;
+use crate::ring::{HASH_BYTES, Key};
 use crate::store::{Batch, Read, Store, StoreError, Summary};
 use crate::time::LogTime;
 use crate::types::{FeatureLevel, TabletId, Version};
+use crate::usage::Totals;
 use crate::watch::{ChangeKind, DeleteCause, Record};
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -369,8 +370,7 @@ impl<S: Store> ApplyContext<'_, S> {
         }
         self.earliest = self.earliest.into_iter().chain(deadline).min();
         let bytes = entry_bytes(key, payload.len());
-        self.state.keys = self.state.keys.wrapping_add(1);
-        self.state.bytes = self.state.bytes.wrapping_add(bytes);
+        self.count(Totals { keys: 1, bytes });
         self.scratch.recent.set(key.bytes(), Some(KeyMeta::new(version, deadline, bytes, extras)));
         self.record_change(version, || {
             // A poll subtracts the log time since `modified` from the TTL.
@@ -398,10 +398,16 @@ impl<S: Store> ApplyContext<'_, S> {
         }
     }
 
+    /// Adds a change of the located key to the group's counters, and to the tallies of its prefixes.
+    fn count(&mut self, change: Totals) {
+        self.state.keys = self.state.keys.wrapping_add(change.keys);
+        self.state.bytes = self.state.bytes.wrapping_add(change.bytes);
+        self.tallies.add(&self.scratch.key[KEYSPACE_PREFIX + HASH_BYTES..], change);
+    }
+
     /// Subtracts a key's old value from the counters and removes its deadline index entry.
     fn uncount(&mut self, before: KeyMeta) {
-        self.state.keys = self.state.keys.wrapping_sub(1);
-        self.state.bytes = self.state.bytes.wrapping_sub(before.bytes.into());
+        self.count(Totals::default().minus(Totals { keys: 1, bytes: before.bytes.into() }));
         if let Some(deadline) = before.deadline {
             let position = &self.scratch.key[KEYSPACE_PREFIX..];
             let location = self.scratch.location;

@@ -16,6 +16,7 @@ use super::release::release;
 use super::reshape::{Colocated, TabletChange};
 use super::session::MAX_REWRITTEN_BYTES;
 use super::tablet_ids::put_highest_tablet;
+use super::tallies::Tallies;
 use super::txn::TxnTable;
 use super::{Configuration, GroupState, TabletMap, expiry};
 use crate::codec::Encode;
@@ -68,6 +69,8 @@ pub struct StateMachine<S: Store> {
     transactions: TxnTable,
     /// The recent changes of watched keys. The feed is local to this replica.
     pub(crate) feed: Feed,
+    /// The counts of measured prefixes. They are local to this replica, and a reload drops them.
+    pub(crate) tallies: Tallies,
     next_expiry: Option<LogTime>,
     /// The earliest deadline that expiry scans skipped because its item is sealed for a range transfer or locked by a
     /// transaction.
@@ -166,6 +169,7 @@ impl<S: Store> StateMachine<S> {
             lanes,
             transactions,
             feed: Feed::default(),
+            tallies: Tallies::default(),
             next_expiry: None,
             held_expiry: None,
             skipped: Vec::new(),
@@ -331,6 +335,7 @@ impl<S: Store> StateMachine<S> {
             transactions: &mut self.transactions,
             scratch: &mut self.scratch,
             feed: &self.feed,
+            tallies: &mut self.tallies,
             changes: Vec::new(),
             batch: S::Batch::default(),
             clock: Version(0),
@@ -366,6 +371,7 @@ impl<S: Store> StateMachine<S> {
         for (at, record) in std::mem::take(&mut self.scratch.txn_records) {
             batch.put(&at, &record);
         }
+        let inherited = reshaped.as_ref().map(|change| self.tallies.reshape(change, &self.state.range));
         let change: Option<TabletChange<S>> =
             reshaped.map(|reshaped| self.reshape(reshaped, colocated, &mut batch)).transpose()?;
         let tablets = change.as_ref().map_or(&self.tablets, |change| &change.tablets);
@@ -398,6 +404,9 @@ impl<S: Store> StateMachine<S> {
         }
         if let Some(change) = change {
             self.finish_reshape(change, colocated);
+        }
+        if let Some((child, tallies)) = colocated.created.as_mut().zip(inherited) {
+            child.tallies = tallies;
         }
         self.next_expiry = self.next_expiry.into_iter().chain(earliest).min();
         let applied = ApplyResult {

@@ -10,6 +10,7 @@ mod reaper;
 mod resolver;
 mod services;
 mod session_list;
+mod usage;
 mod wait_queues;
 mod watch_server;
 
@@ -19,6 +20,7 @@ pub use reaper::SessionBacklog;
 pub use resolver::{Backlog, Resolver};
 pub use services::Services;
 pub use session_list::list_sessions;
+pub use usage::{MAX_REPORT_TALLIES, PrefixCount, UsageMeter, UsageRefusal};
 pub use wait_queues::{MAX_WAITERS, WaitError, WaitQueues};
 pub(crate) use watch_server::MAX_EXAMINED;
 pub use watch_server::{Fetch, Listing, MAX_PARKED_BYTES, PollError, Served, WatchServer};

@@ -1,6 +1,6 @@
 //! Connects the services that run beside the applier to applied entries, lost leadership and timers.
 
-use super::{LockQueues, Resolver, WaitQueues, Wake, WatchServer};
+use super::{LockQueues, Resolver, UsageMeter, WaitQueues, Wake, WatchServer};
 use crate::applier::{Applier, ApplyOutput};
 use crate::planted::{self, Bug};
 use crate::store::Store;
@@ -23,6 +23,8 @@ pub struct Services<L, P, W, V> {
     pub waits: WaitQueues<P>,
     /// The polls and feeds of watches.
     pub watches: WatchServer<W, V>,
+    /// The measurements of prefixes.
+    pub usage: UsageMeter,
 }
 
 impl<L, P, W, V> Services<L, P, W, V> {
@@ -33,6 +35,7 @@ impl<L, P, W, V> Services<L, P, W, V> {
             resolver: Resolver::new(applier, now),
             waits: WaitQueues::default(),
             watches: WatchServer::new(applier, watch_limits, now),
+            usage: UsageMeter::default(),
         }
     }
 
@@ -69,6 +72,7 @@ impl<L, P, W, V> Services<L, P, W, V> {
     pub fn deadline(&self) -> Option<Instant> {
         [self.locks.deadline(), self.resolver.deadline(), self.watches.deadline(), self.waits.deadline()]
             .into_iter()
+            .chain([self.usage.deadline()])
             .flatten()
             .min()
     }
@@ -81,6 +85,7 @@ impl<L, P, W, V> Services<L, P, W, V> {
         now: Instant,
     ) {
         self.waits.tick(now);
+        self.usage.tick(applier, now);
         self.watches.tick(applier, now);
         self.locks.tick(applier, now);
         self.resolver.tick(applier, |group| leads(applier, group), now);

@@ -37,6 +37,8 @@ impl Driver {
         for replica in groups.iter() {
             let (group, stats) = (replica.group, &replica.stats);
             stats.per_second.store(runner.meter.answered(group), Ordering::Relaxed);
+            stats.hot_keys.set_rate(runner.meter.answered(group));
+            stats.update_growth(now);
             stats.load_permille.store(runner.meter.replica_work(group).saturating_mul(load) / work, Ordering::Relaxed);
             stats.read_hot.store(runner.is_read_hot(group), Ordering::Relaxed);
             let (keys, bytes) = (stats.keys.load(Ordering::Relaxed), stats.bytes.load(Ordering::Relaxed));

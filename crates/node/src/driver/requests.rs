@@ -50,6 +50,7 @@ impl Driver {
             }
             Event::Txn(job) => self.apply.push(Job::Txn(job)),
             Event::Watch(job) => self.apply.push(Job::Watch(job)),
+            Event::Usage(job) => self.apply.push(Job::Usage(job)),
             Event::CutView(request) => self.push_job(Job::CutView(request)),
             Event::ChangeMembers { group, add, remove, version, is_repair, waiter } => {
                 let replica = self.serving.group(group).filter(|it| it.is_damaged && !add.is_empty());

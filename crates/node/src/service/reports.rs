@@ -95,7 +95,9 @@ impl NodeService {
     }
 
     pub(super) fn status(&self, only: Option<GroupId>) -> ReplyBody {
-        ReplyBody::Administered { json: crate::status::status(&self.serving, &self.identity, only).to_string() }
+        // The admin server may read no key, and decides itself which users see the hot ones.
+        let status = crate::status::status(&self.serving, &self.identity, only, |_| true);
+        ReplyBody::Administered { json: status.to_string() }
     }
 
     async fn answer_on_thread(&self, waiter: Waiter, build: fn(&Self) -> ReplyBody) {

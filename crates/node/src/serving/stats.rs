@@ -1,12 +1,14 @@
 //! Per-replica counters that any thread may update or read.
 
+use super::hot_keys::{Access, HotKeys};
 use parking_lot::Mutex;
 use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::policy::{SAMPLES, Sampler, Traffic};
 use scatter_core::ring::{Key, Position};
 use scatter_core::rng::Rng;
 use scatter_core::time::{Instant, LogTime};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use scatter_core::usage::GROWTH_PERIOD;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// The statistics of one replica.
 #[derive(Debug, Default)]
@@ -45,6 +47,12 @@ pub struct ReplicaStats {
     write_requests: AtomicU64,
     /// A sample of accessed positions, used to find the split point that halves the load.
     sample: Mutex<Sampler>,
+    /// The keys of recent requests, while the replica is busy.
+    pub hot_keys: HotKeys,
+    /// The bytes by which writes have changed the group's size since `growth` was updated.
+    grown: AtomicI64,
+    /// The average growth in bytes per second, and the time of its last update.
+    growth: Mutex<(f64, Instant)>,
 }
 
 /// Once the sample is full, one operation in this many is sampled.
@@ -71,6 +79,7 @@ impl ReplicaStats {
     pub fn on_read(&self, key: &Key) {
         let count = self.reads.fetch_add(1, Ordering::Relaxed);
         self.sample(key, count);
+        self.hot_keys.record(Access::Read, count, || Some(key.detached()));
     }
 
     /// Returns the number of reads served since the process started.
@@ -84,12 +93,14 @@ impl ReplicaStats {
         let count = self.reads.fetch_add(1, Ordering::Relaxed);
         self.rows.fetch_add(rows as u64, Ordering::Relaxed);
         self.sample.lock().record(position, &mut Rng::new(count));
+        self.hot_keys.record(Access::Read, count, || position.key());
     }
 
     /// Counts a write request for `key`.
     pub fn on_write(&self, key: &Key) {
         let count = self.write_requests.fetch_add(1, Ordering::Relaxed);
         self.sample(key, count);
+        self.hot_keys.record(Access::Write, count, || Some(key.detached()));
     }
 
     /// Counts the commands of an applied entry.
@@ -99,6 +110,24 @@ impl ReplicaStats {
             self.writes.fetch_add(u32::from_le_bytes(*count).into(), Ordering::Relaxed);
             self.write_bytes.fetch_add(entry.body.len() as u64, Ordering::Relaxed);
         }
+    }
+
+    /// Counts the bytes by which applied writes have changed the group's size.
+    pub fn on_grown(&self, bytes: i64) {
+        self.grown.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Adds the latest changes of the size to the average growth.
+    pub fn update_growth(&self, now: Instant) {
+        let (grown, mut growth) = (self.grown.swap(0, Ordering::Relaxed), self.growth.lock());
+        let decay = (-now.since(growth.1).div_duration_f64(GROWTH_PERIOD)).exp();
+        *growth = (growth.0 * decay + grown as f64 / GROWTH_PERIOD.as_secs_f64(), now);
+    }
+
+    /// Returns the group's growth in bytes per second, as an exponential average over [`GROWTH_PERIOD`].
+    #[must_use]
+    pub fn growth(&self) -> f64 {
+        self.growth.lock().0 + self.grown.load(Ordering::Relaxed) as f64 / GROWTH_PERIOD.as_secs_f64()
     }
 
     /// Returns the request totals since the process started. `member_reads` is the number of follower reads that the

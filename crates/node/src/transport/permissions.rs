@@ -11,6 +11,7 @@ use scatter_core::scan::Scan;
 use scatter_core::session::SessionCommand;
 use scatter_core::txn::{Commit, Prepare, ReadPart, Step, TxnCommand, TxnRequest};
 use scatter_core::types::Version;
+use scatter_core::usage::{PartitionQuery, Purpose, RecordQuery, UsageQuery};
 use scatter_core::wait::{Ask, Until};
 use scatter_core::watch::{Poll, Subscription};
 use scatter_wire::{AdminRequest, ClientBody, ClientRequest, Traced};
@@ -107,11 +108,31 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             need(Permission::AnyWrite)
         }
         ClientBody::WatchHistory { request: _ } => need(Permission::Node),
+        ClientBody::Usage { query } => match &**query {
+            UsageQuery { prefix, at: _, purpose: Purpose::Report } => {
+                scatter_api::check_usage_permissions(prefix.bytes(), need)
+            }
+            // A client of one team must not use up the capacity that is reserved for quotas.
+            UsageQuery { prefix: _, at: _, purpose: Purpose::Quota | Purpose::Standby } => overview_needs(need),
+        },
+        ClientBody::Partitions { query } => {
+            let PartitionQuery { at: _, starts_with: _, limit: _ } = &**query;
+            overview_needs(need)
+        }
+        ClientBody::FindRecord { query } => {
+            let RecordQuery { key, method: _, idempotency_key: _, is_extended_put: _ } = &**query;
+            need(Permission::ReadOrWrite(key.bytes()))
+        }
         ClientBody::Wait { ask: Ask { waiter: _, key, until, ticket: _, patience_ms: _ } } => match until {
             Until::Differs { seen: _ } => need(Permission::Read(key.bytes())),
             Until::Holds { condition: _, idempotency: _ } => need(Permission::Write(key.bytes())),
         },
     }
+}
+
+/// Admits admin servers, which have `status`, and gateways, which may read all keys.
+fn overview_needs<E>(need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+    need(Permission::List(Keys::All)).or_else(|_| need(Permission::Status))
 }
 
 fn watch_needs<E>(scan: &Scan, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {

@@ -293,6 +293,7 @@ impl Client {
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
             | ReplyBody::SessionsFound { .. }
+            | ReplyBody::Partitions { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Located { .. } => {
@@ -304,6 +305,8 @@ impl Client {
             | ReplyBody::Administered { .. }
             | ReplyBody::Woken { .. }
             | ReplyBody::NoView { .. }
+            | ReplyBody::Usage { .. }
+            | ReplyBody::Recorded { .. }
             | ReplyBody::Left => body,
         }
     }
@@ -409,6 +412,7 @@ impl Client {
             ClientBody::Scan { .. }
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
+            | ClientBody::Partitions { .. }
             | ClientBody::Sessions { .. } => responder.reserved = Some(self.pages.clone().try_acquire_owned()?),
             ClientBody::Txn { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
                 responder.caller = Some(caller.clone());
@@ -451,6 +455,9 @@ fn weight(request: &ClientRequest) -> usize {
             ClientBody::LookUpSessions { ids } => size_of_val(&ids[..]),
             ClientBody::CheckSession { writable, .. } => size_of_val(&writable[..]) + writable.to_bytes().len(),
             ClientBody::WatchHistory { request } => request.to_bytes().len(),
+            ClientBody::Usage { query } => query.prefix.bytes().len() + query.at.0.len(),
+            ClientBody::Partitions { query } => query.starts_with.len() + query.at.0.len(),
+            ClientBody::FindRecord { query } => query.key.bytes().len() + query.idempotency_key.len(),
             ClientBody::Wait { .. } | ClientBody::Watch { .. } => return 0,
             ClientBody::Describe
             | ClientBody::Administer { .. }

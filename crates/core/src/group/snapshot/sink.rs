@@ -174,6 +174,13 @@ impl<S: Store> SnapshotSink<S> {
         self.progress.done
     }
 
+    /// Returns the received and the total bytes of keys and values, once the header has arrived. The total can be an
+    /// estimate.
+    pub fn copied_bytes(&self) -> Option<(u64, u64)> {
+        let Progress { header, bytes, .. } = &self.progress;
+        header.as_ref().map(|header| (*bytes, header.state.estimated_bytes().max(*bytes)))
+    }
+
     /// Returns true if some values are still buffered or being loaded.
     pub fn is_buffering(&self) -> bool {
         !self.buffered.is_empty() || self.loading.is_some()
