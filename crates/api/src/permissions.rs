@@ -2,8 +2,8 @@
 //! later executes, so the check and the execution cannot interpret a request differently.
 
 use crate::backend::{
-    CutPageRequest, CutRequest, LargestRequest, RangeRequest, ReadRequest, ScanRequest, SessionRequest, SweepRequest,
-    TxnRequest, UsageRequest, WatchRequest, WriteRequest,
+    CutPageRequest, CutRequest, LargestRequest, RangeRequest, ReadRequest, ScanRequest, SessionAction, SessionRequest,
+    SweepRequest, TxnRequest, UsageRequest, WatchRequest, WriteRequest,
 };
 use scatter_auth::{Keys, Permission, RequiresPermissions};
 use scatter_protocol::command::{Condition, Operation, Write};
@@ -81,8 +81,8 @@ impl WatchedKeys {
 
 impl RequiresPermissions for SessionRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { action: _, owner: _, deadline: _ } = self;
-        check(Permission::AnyWrite)
+        let Self { action, owner: _, deadline: _ } = self;
+        check(if matches!(action, SessionAction::ListAll { .. }) { Permission::Sessions } else { Permission::AnyWrite })
     }
 }
 

@@ -5,12 +5,12 @@
 
 use crate::is_control;
 use crate::role::Pattern;
+use scatter_protocol::usage::MAX_SLASHES;
 use serde_json::{Map, Value};
 use std::fmt;
 
 /// The maximum length of a prefix in the auth file, in bytes.
 const MAX_PREFIX_BYTES: usize = 1024;
-const MAX_SLASHES: usize = 32;
 
 /// The maximum length of a claim that fills a placeholder, in bytes.
 const MAX_NAME_BYTES: usize = 256;
