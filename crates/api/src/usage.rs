@@ -71,8 +71,8 @@ pub struct QuotaList {
 }
 
 impl QuotaList {
-    /// Measures the exact entries, and the prefixes with keys that match a placeholder. Lists only those that begin with
-    /// `starts_with`. `grant` must stem from [`Permission::Status`].
+    /// Measures the exact entries, and the prefixes with keys that match a placeholder. Lists only those that begin
+    /// with `starts_with`. `grant` must stem from [`Permission::Status`].
     pub async fn measure(
         backend: &impl Backend,
         grant: &Authorized<Permission<'static>>,

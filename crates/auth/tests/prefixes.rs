@@ -62,6 +62,13 @@ fn ordinary_roles_can_exist_beside_a_template() {
 }
 
 #[test]
+fn documented_entries_are_valid() {
+    let blocks = include_str!("../../../docs/reference/auth.md").split("```toml\n").skip(1);
+    let blocks = blocks.filter_map(|block| block.split("```").next()).filter(|block| block.contains("[prefix."));
+    assert_eq!(blocks.map(|text| Policy::read(None, file(text).path()).unwrap()).count(), 3);
+}
+
+#[test]
 fn rules_nest_and_exact_entries_override_templates() {
     let text = "[prefix.'a/']\nkeys = 1\n[prefix.'a/b/']\nbytes = '2 kB'\naudit = true\n\
         [prefix.'ns-{n}/']\nkeys = 3\nbytes = 5\naudit = true\n[prefix.'ns-big/']\nkeys = 4\n\

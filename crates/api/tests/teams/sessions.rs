@@ -26,7 +26,7 @@ async fn only_an_operator_lists_inspects_and_ends_the_sessions_of_others() {
     let (path, _) = (create(&server, "search").await, create(&server, "root").await);
     assert_eq!(users(&server, "all").await, ["root", "search"]);
     assert_eq!(users(&server, "user=search").await, ["search"]);
-    assert!(users(&server, "").await.is_empty());
+    assert_eq!(server.send("GET /v1/sessions").await.1["sessions"].as_array().map(Vec::len), Some(1));
     for (user, line, status) in [
         ("root", "GET /v1/sessions?all", 403),
         ("root", "GET /v1/sessions?user=search", 403),
