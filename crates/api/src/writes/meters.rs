@@ -57,6 +57,10 @@ impl Amount {
     pub(super) fn of_put(key: &Key, value_bytes: usize) -> Self {
         Self { keys: 1, bytes: (key.bytes().len() + value_bytes) as u64 }
     }
+
+    const fn plus(self, other: Self) -> Self {
+        Self { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
+    }
 }
 
 /// A prefix whose latest measurement has reached its quota.
@@ -99,11 +103,19 @@ struct State {
     usage: Option<Amount>,
     /// The writes since the start of the latest measurement, including refused ones, or `None` without any.
     written: Option<Amount>,
+    /// The writes of the period before. The latest measurement may have missed them.
+    earlier: Amount,
     /// The pause that the task is waiting out.
     pause: Duration,
 }
 
 impl State {
+    /// Starts the period of a new measurement. Returns true if the ended period had a write.
+    fn start_period(&mut self) -> bool {
+        self.earlier = self.written.unwrap_or_default();
+        self.written.take().is_some()
+    }
+
     fn excess(&self) -> Option<Amount> {
         self.usage.filter(|usage| self.quota.is_exceeded(usage.keys, usage.bytes))
     }
@@ -111,7 +123,7 @@ impl State {
     /// Returns the pause for a prefix that is being written.
     fn active_pause(&self) -> Duration {
         let Some(usage) = self.usage.filter(|_| self.excess().is_none()) else { return FULL_PAUSE };
-        let (written, mut free) = (self.written.unwrap_or_default(), 1.0_f64);
+        let (written, mut free) = (self.written.unwrap_or_default().plus(self.earlier), 1.0_f64);
         for (limit, used, written) in
             [(self.quota.keys, usage.keys, written.keys), (self.quota.bytes, usage.bytes, written.bytes)]
         {
@@ -130,8 +142,7 @@ impl Meter {
     /// Records a write. Returns the usage if it has reached `quota`.
     fn record(&self, quota: Quota, amount: Amount) -> Option<Amount> {
         let mut state = self.state.lock();
-        let written = state.written.unwrap_or_default();
-        state.written = Some(Amount { keys: written.keys + amount.keys, bytes: written.bytes + amount.bytes });
+        state.written = Some(state.written.unwrap_or_default().plus(amount));
         state.quota = quota;
         let pause = state.active_pause();
         if pause < state.pause {
@@ -218,7 +229,7 @@ impl<B: Backend> Meters<B> {
         let (mut last_write, mut has_failed) = (Instant::now(), false);
         loop {
             let permit = if has_failed { &self.0.retries } else { &self.0.measurements }.acquire().await;
-            if meter.state.lock().written.take().is_some() {
+            if meter.state.lock().start_period() {
                 last_write = Instant::now();
             }
             let idle = last_write.elapsed();
