@@ -12,3 +12,4 @@ mod member_reads;
 mod ok_to_stop;
 #[cfg(feature = "scatterctl")]
 mod operator;
+mod usage;

@@ -29,6 +29,8 @@
 //! | `bulk` | Socket I/O for snapshot chunks | [`transport`] |
 //! | `load`, `drop` | Ingest SST files, and delete those of dropped ranges | [`storage::rocks`] |
 //! | `count` | Recounts a group's keys after a range change | [`apply`] |
+//! | `count-quota`, `count-report` | Count a group's share of a prefix | [`apply`] |
+//! | `census` | Finds a group's largest partitions | [`service`] |
 //! | `prefetch`, `batch-read` | Read the keys of entries and of batch gets in parallel | [`storage::rocks`] |
 //! | `read-probe` | Measures the disk's read latency | [`storage::read_probe`] |
 //! | `write-probe` | Tests that the disk accepts writes | [`watchdog`] |

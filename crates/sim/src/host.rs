@@ -261,6 +261,8 @@ pub enum Connection {
 
 /// The in-memory state of a running node. A crash discards it.
 pub struct Process {
+    /// The measurements of prefixes.
+    pub measurements: crate::invariants::usage::Measurements,
     /// The times at which damage was detected.
     pub detections: crate::damage::Detections,
     /// The admission control, if the plan uses it.

@@ -8,6 +8,7 @@ mod observer;
 mod readiness;
 pub mod replay;
 pub mod snapshot_queue;
+pub mod usage;
 
 pub use observer::Observer;
 

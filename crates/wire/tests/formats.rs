@@ -22,6 +22,10 @@ use scatter_protocol::types::{
     Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
     Version,
 };
+use scatter_protocol::usage::{
+    Estimate, GroupPartitions, GroupUsage, PartitionQuery, PartitionUsage, Prefix, Purpose, RecordQuery, Totals,
+    UsageQuery,
+};
 use scatter_protocol::wait::{Ask, Until, Wakeup};
 use scatter_protocol::watch::{
     Batch, Change, ChangeKind, HistoryPage, HistoryRequest, Poll, PollReply, Query, Subscription,
@@ -701,6 +705,35 @@ fn session_check_has_fixed_tags() {
     assert_eq!((request.to_bytes()[0], request.since()), (20, 9));
     (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
     assert_eq!(ReplyBody::SessionsFound { lookups: Vec::new() }.to_bytes()[0], 18);
+}
+
+#[test]
+fn usage_has_fixed_tags_from_version_11() {
+    let prefix = Prefix::new(b"a/").expect("a prefix");
+    let (range, totals) = (prefix.span(), Totals { keys: 1, bytes: 2 });
+    let usage = Box::new(UsageQuery { prefix, at: range.start.clone(), purpose: Purpose::Standby });
+    let partitions = Box::new(PartitionQuery { at: Position::first(), starts_with: "a".into(), limit: 3 });
+    let record = Box::new(RecordQuery::of_extended_put(Key::new("a/1").expect("a key"), "once".into()));
+    for (request, tag) in [
+        (ClientBody::Usage { query: usage }, 21),
+        (ClientBody::Partitions { query: partitions }, 22),
+        (ClientBody::FindRecord { query: record }, 23),
+    ] {
+        assert_eq!((request.to_bytes()[0], request.since()), (tag, 11));
+        (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
+    }
+    let estimate = Some(Estimate { origin: Some(GroupId(4)), totals });
+    let usage = Box::new(GroupUsage { range: range.clone(), exact: Some(totals), estimate, needs_standby: true });
+    let listed = PartitionUsage { partition: "a".into(), keys: 1, bytes: 2, bytes_per_second: -3 };
+    let partitions = Box::new(GroupPartitions { range, partitions: Some(vec![listed]) });
+    for (reply, tag) in [
+        (ReplyBody::Usage { usage }, 19),
+        (ReplyBody::Partitions { partitions }, 20),
+        (ReplyBody::Recorded { is_recorded: true }, 21),
+    ] {
+        assert_eq!(reply.to_bytes()[0], tag);
+        (0..reply.to_bytes().len()).try_for_each(|cut| check(&reply, cut)).expect("a round trip");
+    }
 }
 
 #[test]

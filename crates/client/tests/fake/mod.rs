@@ -4,6 +4,7 @@
 #![allow(dead_code, reason = "each of the tests that share this uses a part of it")]
 
 mod cuts;
+mod usage;
 mod watches;
 
 use bytes::{Bytes, BytesMut};
@@ -20,6 +21,7 @@ use scatter_protocol::types::{
     Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
     Version,
 };
+use scatter_protocol::usage::Purpose;
 use scatter_wire::frame::decode_batch;
 use scatter_wire::handshake;
 use scatter_wire::{
@@ -151,6 +153,10 @@ pub(crate) struct Cluster {
     pub(crate) neighbour: Mutex<Option<Neighbour>>,
     /// The highest wire version that nodes offer on new connections.
     pub(crate) wire_version: AtomicU16,
+    /// The nodes that offer at most wire version 10, like release 0.4.0.
+    pub(crate) old_nodes: Mutex<Vec<NodeId>>,
+    /// The queries for usage that nodes have received.
+    pub(crate) usage_queries: Mutex<Vec<(NodeId, Purpose)>>,
     /// The trace contexts that nodes have received.
     pub(crate) traces: Mutex<Vec<Trace>>,
 }
@@ -172,6 +178,8 @@ impl Cluster {
             zones: Mutex::default(),
             neighbour: Mutex::default(),
             wire_version: AtomicU16::new(Versions::OURS.highest),
+            old_nodes: Mutex::default(),
+            usage_queries: Mutex::default(),
             traces: Mutex::default(),
         });
         for id in 1..=count {
@@ -327,7 +335,8 @@ impl Cluster {
         let Hello::Client { cluster_name, .. } = introduced.hello else { panic!("expected a client hello") };
         assert_eq!(cluster_name, "fake");
         let identity = identity(cluster_name, id, address.clone());
-        let versions = Versions { lowest: 1, highest: self.wire_version.load(Ordering::Relaxed) };
+        let limit = if self.old_nodes.lock().contains(&id) { 10 } else { u16::MAX };
+        let versions = Versions { lowest: 1, highest: self.wire_version.load(Ordering::Relaxed).min(limit) };
         let welcome = Frame::encode(&HelloReply::Welcome { identity }).to_bytes();
         if stream.write_all(&[&versions.preamble(), &welcome[..]].concat()).await.is_err() {
             return;
@@ -393,10 +402,10 @@ impl Cluster {
             ClientBody::Sessions { .. }
             | ClientBody::CheckSession { .. }
             | ClientBody::LookUpSessions { .. }
-            | ClientBody::Usage { .. }
             | ClientBody::Partitions { .. }
-            | ClientBody::FindRecord { .. }
             | ClientBody::WatchHistory { .. } => None,
+            ClientBody::Usage { query } => Some(self.usage(id, query)),
+            ClientBody::FindRecord { .. } => Some(ReplyBody::Recorded { is_recorded: true }),
             ClientBody::Watch { poll } if self.leads(id) => Some(self.poll(poll)),
             ClientBody::Watch { .. } => Some(self.reject(Refusal::NotLeader)),
             ClientBody::Subscribe { .. } => {

@@ -8,11 +8,12 @@ use scatter_core::attributes::Lifetime;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, CommandOutcome, Idempotency, Outcome};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::{Expiry, Limits, SnapshotSink};
+use scatter_core::group::{Expiry, Limits, SnapshotSink, is_recorded};
 use scatter_core::ring::KeyRange;
 use scatter_core::store::map::MapStore;
 use scatter_core::txn::{Action, Commit, Part, TxnCommand, TxnOutcome};
 use scatter_core::types::{FeatureLevel, GroupId, TabletId};
+use scatter_core::usage::RecordQuery;
 
 fn small_limits() -> Limits {
     Limits { max_idempotency_records: 1, max_retained_idempotency_records: 3, ..Limits::default() }
@@ -168,6 +169,36 @@ fn all_puts_share_a_scope_from_level_8() {
     assert!(is_replayed(ring.send(&commit_once(7, 2, with_meta()))));
     let waiting = each(&[9], with_meta()).idempotency("2".into()).unwrap();
     assert!(ring.machine(FIRST).has_idempotency_record(&key(9), &waiting).unwrap());
+}
+
+#[test]
+fn a_write_is_recorded_exactly_if_it_would_not_be_executed() {
+    // `None` is a plain put.
+    let writes = [None, Some(extended("1", "meta", Lifetime::Unbound { ttl_ms: None })), Some(Action::Delete)];
+    let is_executed = |ring: &mut Ring, client, write: &Option<Action>| match write {
+        None => {
+            let before = ring.machine(FIRST).idempotency_records();
+            ring.apply(FIRST, &put_once(9, 0));
+            ring.machine(FIRST).idempotency_records() > before
+        }
+        Some(action) => {
+            let outcome = ring.send(&commit_once(client, 0, action.clone()));
+            outcome != TxnOutcome::IdempotencyMismatch && !is_replayed(outcome)
+        }
+    };
+    for level in [FeatureLevel::INTEGRITY, FeatureLevel::RETENTION] {
+        for (first, second) in writes.iter().flat_map(|first| writes.iter().map(move |second| (first, second))) {
+            let mut ring = Ring::with(&[], Limits::default(), level);
+            let query = match second {
+                None => RecordQuery::of_write(key(9), &put_once(9, 0).idempotency.unwrap()),
+                Some(action) => RecordQuery::of_transaction(&each(&[9], action.clone()), "0".into()).unwrap(),
+            };
+            let find = |ring: &Ring| is_recorded(&ring.store, ring.machine(FIRST).tablets(), level, &query).unwrap();
+            assert_eq!(find(&ring), Some(false));
+            assert!(is_executed(&mut ring, 1, first));
+            assert_eq!(find(&ring), Some(!is_executed(&mut ring, 2, second)), "{level:?}: {first:?}, {second:?}");
+        }
+    }
 }
 
 /// Returns a ring whose first group has `records` records of key 4, and a limit of two.

@@ -17,3 +17,4 @@ mod resolver;
 mod ring;
 mod sizes;
 mod specification;
+mod usage;

@@ -200,6 +200,7 @@ impl World {
         self.publish_quarantines(host, &done.inputs)?;
         self.watch_applied(host, &done);
         self.watch_machines(host, &done)?;
+        self.check_usage(host, &done)?;
         self.check_waiters_woken(host)?;
         let takes_over =
             |applied: &AppliedEntry| applied.entry.kind == EntryKind::TransferDecide && self.leads(host, applied.group);

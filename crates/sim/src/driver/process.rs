@@ -89,6 +89,7 @@ impl World {
             services: Services::new(&mut applier, self.plan.watch_limits(), clocks.instant),
             txn: TxnService::default(),
             detections: Default::default(),
+            measurements: Default::default(),
             admission: Default::default(),
             node,
             applier,

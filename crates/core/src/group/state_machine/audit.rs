@@ -7,13 +7,28 @@ use crate::group::txn::TxnTable;
 use crate::group::value::ValueHeader;
 use crate::group::{GroupState, expiry, idempotency, kv};
 use crate::ops::Pending;
+use crate::ring::HASH_BYTES;
 use crate::store::{Store, StoreError, Visit};
 use crate::time::LogTime;
 use crate::types::{TabletId, Version};
+use crate::usage::Totals;
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 impl<S: Store> StateMachine<S> {
+    /// Counts the keys with a prefix by a scan of the whole range, as a reference for the tallies.
+    pub fn scan_totals(&self, prefix: &[u8]) -> Result<Totals, StoreError> {
+        let mut totals = Totals::default();
+        layout::walk(&self.store, &self.tablets, Keyspace::Values, None, &mut |position, record| {
+            let key = position.get(HASH_BYTES..).filter(|key| key.starts_with(prefix));
+            if let Some((key, (_, payload_at))) = key.zip(ValueHeader::parse(record)) {
+                totals = totals.plus(Totals { keys: 1, bytes: (key.len() + record.len() - payload_at) as u64 });
+            }
+            Visit::Continue
+        })?;
+        Ok(totals)
+    }
+
     /// Hashes all replicated state by a full scan of the store, for tests and simulation. Fails if an index or a
     /// counter does not match the data.
     pub fn full_fingerprint(&self) -> Result<u64, StoreError> {

@@ -4,5 +4,5 @@ mod chains;
 mod encodings;
 mod ranges;
 mod reader;
-mod sessions;
+pub(super) mod sessions;
 mod watches;

@@ -28,7 +28,7 @@ fn send(ring: &mut Ring, command: SessionCommand) -> SessionOutcome {
     outcome
 }
 
-pub(super) fn try_create(ring: &mut Ring, nonce: u64, owner: &'static str) -> Result<SessionId, SessionOutcome> {
+pub(crate) fn try_create(ring: &mut Ring, nonce: u64, owner: &'static str) -> Result<SessionId, SessionOutcome> {
     match send(ring, SessionCommand::Create { nonce, owner: owner.into(), ttl_ms: 2_000 }) {
         SessionOutcome::Alive { info } => Ok(info.id),
         other => Err(other),
@@ -52,7 +52,7 @@ fn is_kept_alive(ring: &mut Ring, id: SessionId) -> bool {
     send(ring, SessionCommand::KeepAlive { sessions: vec![named(id)] }) == alive
 }
 
-pub(super) fn end(ring: &mut Ring, id: SessionId) {
+pub(crate) fn end(ring: &mut Ring, id: SessionId) {
     send(ring, SessionCommand::End { session: named(id) });
     ring.resolve();
 }

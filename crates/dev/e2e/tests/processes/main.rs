@@ -62,6 +62,7 @@ mod tutorial;
 mod two_clusters;
 mod txn_client;
 mod unreadable_pages;
+mod usage;
 mod volumes;
 mod waiting;
 mod watches;

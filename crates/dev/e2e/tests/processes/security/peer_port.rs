@@ -15,6 +15,7 @@ use scatter_core::txn::{
     TxnRequest, Vote,
 };
 use scatter_core::types::{ClientId, GroupId, NodeId, Slot, Version};
+use scatter_core::usage::{PartitionQuery, Prefix, Purpose, RecordQuery, UsageQuery};
 use scatter_core::wait::{Ask, Until};
 use scatter_core::watch::{HistoryRequest, Poll, Query, Subscription};
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
@@ -74,6 +75,7 @@ fn requests_for_key(name: &str) -> Vec<ClientBody> {
     let watches = [Scan::key(&key), Scan::prefix(name.to_owned()).expect("a scan")].map(watch_requests).concat();
     let raise = CutCommand { at: key.position(), action: CutAction::RaiseRevision { to: Version(1) } };
     let plain = vec![
+        ClientBody::FindRecord { query: Box::new(RecordQuery::of_extended_put(key.clone(), "once".into())) },
         ClientBody::Cut { command: Box::new(raise) },
         session_body(SessionCommand::bind(session(), vec![open.clone(), key.clone()])),
         ClientBody::Traced { request: Box::new(Traced { trace, body: read.clone() }) },
@@ -254,8 +256,17 @@ fn node_authorizes_requests_by_certificate() {
     }
     let floor = cut_body(CutAction::RaiseFloor { above: Version(1) });
     let list = Box::new(ListSessions { from: Position::first(), owner: None, limit: 1 });
+    let usage = |prefix: &[u8], purpose| {
+        let prefix = Prefix::new(prefix).expect("a prefix");
+        ClientBody::Usage { query: Box::new(UsageQuery { at: prefix.span().start, prefix, purpose }) }
+    };
+    let query = Box::new(PartitionQuery { at: Position::first(), starts_with: "".into(), limit: 1 });
+    let overviews =
+        vec![usage(b"private/", Purpose::Report), usage(b"public/", Purpose::Quota), ClientBody::Partitions { query }];
+    assert!(!send("edge", vec![usage(b"public/", Purpose::Report)]).iter().any(is_forbidden));
     for (requests, users) in [
-        (requests_for_backups(), &["archiver"][..]),
+        (overviews, &["archiver", "powerful", "admin"][..]),
+        (requests_for_backups(), &["archiver"]),
         (vec![cut_body(CutAction::Pause { reader: 1, scan: Scan::all() })], &["archiver"]),
         (vec![cut_body(CutAction::Resume { reader: 1, to: Version(1) })], &["archiver"]),
         (vec![floor], &["restorer"]),
