@@ -65,7 +65,8 @@ fn ordinary_roles_can_exist_beside_a_template() {
 fn documented_entries_are_valid() {
     let blocks = include_str!("../../../docs/reference/auth.md").split("```toml\n").skip(1);
     let blocks = blocks.filter_map(|block| block.split("```").next()).filter(|block| block.contains("[prefix."));
-    assert_eq!(blocks.map(|text| Policy::read(None, file(text).path()).unwrap()).count(), 3);
+    let policies = Vec::from_iter(blocks.map(|text| Policy::read(None, file(text).path()).unwrap()));
+    assert_eq!(policies.len(), 3);
 }
 
 #[test]

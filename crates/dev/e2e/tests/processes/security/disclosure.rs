@@ -37,6 +37,8 @@ fn cases(method: &str, path: &str) -> &'static [Case] {
             (200, "prefix=app/own/&reverse", ""),
             (200, "prefix=app/own/1&reverse&limit=1", ""),
             (200, "start=app/own/2&end=app/own0&limit=1", ""),
+            (200, "prefix=app/own/&delimiter=/&limit=1", ""),
+            (403, "delimiter=/", ""),
             (403, "start=app/own/2", ""),
             (403, "prefix=app", ""),
         ],
@@ -51,7 +53,8 @@ fn cases(method: &str, path: &str) -> &'static [Case] {
             &[(200, "prefix=app/own/&from=state", ""), (200, "key=app/own/2", ""), (403, "segment=0/1", "")]
         }
         ("POST", "/v1/sessions") => &[(201, "ttl=1h", "")],
-        ("GET", "/v1/sessions") => &[(200, "", ""), (200, "limit=1", "")],
+        ("GET", "/v1/sessions") => &[(200, "", ""), (200, "limit=1", ""), (403, "all", "")],
+        ("GET", "/v1/usage") => &[(200, "prefix=app/own/", ""), (403, "prefix=app/", ""), (403, "", "")],
         ("GET" | "PUT" | "DELETE", "/v1/sessions/{id}") => &[(404, "", "")],
         ("PUT", "/v1/last-backup") => &[(204, "age=1s&keys=1&bytes=1", "")],
         ("PUT", "/v1/last-restore-point") => &[(204, "age=1s&every=1s", "")],
