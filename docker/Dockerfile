@@ -28,6 +28,7 @@ COPY .cargo .cargo
 COPY scripts scripts
 COPY crates crates
 COPY examples examples
+COPY javascript/src javascript/src
 ARG REVISION
 RUN SCATTER_COMMIT="${REVISION}" scripts/dist.sh
 

@@ -75,6 +75,7 @@ import { mirror, Watch } from "./watch.js";
  * @property {number} ttlMs
  * @property {number} remainingMs
  * @property {number} bindings At least the number of keys that are bound to the session.
+ * @property {string | null} [user] The owner, or null for an anonymous client. Only a role with `sessions` gets it.
  */
 
 /**
@@ -257,7 +258,7 @@ export class Client extends Store {
   }
 
   /**
-   * Describes a session. Returns null if it has ended, or belongs to another user.
+   * Describes a session. Returns null if it has ended, or if it belongs to another user and the role lacks `sessions`.
    * @param {string} id
    * @param {Abortable} options
    * @returns {Promise<SessionInfo | null>}
@@ -266,8 +267,8 @@ export class Client extends Store {
     if (!/^[\da-f]{32}$/i.test(id)) throw new TypeError("a session's ID has 32 hexadecimal digits");
     try {
       return await this.#get(`/v1/sessions/${id}`, checkCallOptions(options), (reply) => {
-        const { id, ttl_ms, remaining_ms, bindings } = documentWith("ttl_ms", reply);
-        return { id, ttlMs: ttl_ms, remainingMs: remaining_ms, bindings };
+        const { id, ttl_ms, remaining_ms, bindings, user } = documentWith("ttl_ms", reply);
+        return { id, ttlMs: ttl_ms, remainingMs: remaining_ms, bindings, ...(user === undefined ? {} : { user }) };
       });
     } catch (error) {
       if (isRefusal(error, "session-not-found")) return null;

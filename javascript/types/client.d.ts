@@ -78,7 +78,7 @@ export class Client extends Store {
      */
     withLock<T>(key: Data, options: LockOptions & SessionOptions, work: (lock: Lock) => T | Promise<T>): Promise<T>;
     /**
-     * Describes a session. Returns null if it has ended, or belongs to another user.
+     * Describes a session. Returns null if it has ended, or if it belongs to another user and the role lacks `sessions`.
      * @param {string} id
      * @param {Abortable} options
      * @returns {Promise<SessionInfo | null>}
@@ -187,6 +187,10 @@ export type SessionInfo = {
      * At least the number of keys that are bound to the session.
      */
     bindings: number;
+    /**
+     * The owner, or null for an anonymous client. Only a role with `sessions` gets it.
+     */
+    user?: string | null;
 };
 export type Usage = {
     prefix: string;

@@ -19,7 +19,7 @@ from selenium.webdriver.remote.webelement import WebElement
 from fake_cluster import Cluster
 from page_server import PageServer
 
-TOP = Path(__file__).parents[3]
+TOP = Path(__file__).resolve().parents[3]
 SCREENSHOTS = TOP / os.environ.get("CARGO_TARGET_DIR", "target") / "browser"
 TIMEOUT = 30
 

@@ -3,12 +3,13 @@
 
 mod backend;
 mod metrics;
+mod page;
 mod request_client;
 mod settings;
 
 pub use backend::{ClientBackend, consistency, epoch, read_path};
 pub use metrics::register_client;
-pub use settings::{ClientSettings, ClusterSettings, GatewaySettings};
+pub use settings::{ClientSettings, ClusterSettings, GatewaySettings, UiSettings};
 
 use scatter_api::{Api, ApiMetrics, openapi};
 use scatter_client::Client;
@@ -48,7 +49,8 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
         guard.gateway_readiness(readiness(client.clone(), &settings)),
         document,
         process.shutdown.clone(),
-    );
+    )
+    .with_routes(page::routes(&settings.ui));
     let api = Arc::new(Api::new(ClientBackend::new(client), &settings.api, &settings.http, api_metrics, site));
     consul.open(api.clone());
     scatter_service::notify::ready();

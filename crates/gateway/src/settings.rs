@@ -19,6 +19,7 @@ pub struct GatewaySettings {
     pub cluster: ClusterSettings,
     pub api: ApiSettings,
     pub consul: ConsulSettings,
+    pub ui: UiSettings,
     pub client: ClientSettings,
     pub tls: TlsSettings,
     pub auth: AuthSettings,
@@ -34,6 +35,14 @@ pub struct ClusterSettings {
     pub name: String,
     pub id: String,
     pub seeds: Vec<Address>,
+}
+
+/// The `[ui]` section.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[allow(missing_docs, reason = "the sample file explains each key")]
+pub struct UiSettings {
+    pub enabled: bool,
 }
 
 /// The `[client]` section.

@@ -1,7 +1,7 @@
 //! Request admission: TLS enforcement, header checks, authentication and rate limits, before any handler runs.
 
 use super::cors::Cors;
-use super::{Adapter, Body, events, head};
+use super::{Adapter, Body, events, head, page};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use crate::security::SecurityContext;
 use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderName, HeaderValue, IF_MATCH};
@@ -122,9 +122,9 @@ impl Admission {
         }
         // The host name check prevents DNS rebinding. With authentication on, two kinds of request skip it. A request
         // with a token skips it, because an attacker has no valid token and fails authentication anyway. A request for
-        // the admin page at `/` skips it, because that page contains no data.
+        // a page skips it, because its files contain no data.
         let allow_any_host =
-            auth.mode() == scatter_auth::Mode::On && (path == "/" || !matches!(credentials, Credentials::None));
+            auth.mode() == scatter_auth::Mode::On && (page::is_page(path) || !matches!(credentials, Credentials::None));
         // A web page cannot forge its `Origin` header, even by DNS rebinding. A request from an origin in
         // `http.cors_origins` may therefore use any host name.
         if !matches!(cors, Cors::Listed(_)) {

@@ -1,0 +1,98 @@
+"""Tests the page without authentication behind a proxy, its load on the gateway, and its setting."""
+
+import time
+from contextlib import closing
+
+from selenium.webdriver.common.keys import Keys
+
+from browser.conftest import Page, RealCluster, eventually
+from servers import Gateway, Proxy, Team, open_gateway
+from visitor import append, draft, expect_saved, expect_state, go, names, save
+
+
+def test_a_proxy_with_a_path_prefix_and_an_outage(page: Page, other: Gateway, proxy: Proxy) -> None:
+    other.put("proxied/mode", b"slow")
+    page.open(f"{proxy.url}/ui#/list/")
+    page.click("#rows a[href='#/list/proxied/']")
+    page.click("#rows a[href='#/key/proxied/mode']")
+    page.expect("#value", "slow")
+    expect_state(page, "Live")
+    assert not page.find("#log-out").is_displayed()
+    proxy.go_down()
+    expect_state(page, "Disconnected")
+    page.screenshot("keys-disconnected")
+    other.put("proxied/mode", b"fast")
+    proxy.is_down = False
+    page.expect("#value", "fast")
+    expect_state(page, "Live")
+    assert all(path.startswith(Proxy.PREFIX) for path in proxy.requests)
+
+
+def test_an_unknown_outcome_is_explained_and_safe_to_retry(page: Page, other: Gateway, proxy: Proxy) -> None:
+    other.put("doubt/key", b"a")
+    page.open(f"{proxy.url}/ui/#/key/doubt/key")
+    append(page, "b")
+    # The write is applied, but its reply is lost, and the retry is refused.
+    proxy.write_faults = [(True, 502), (False, 400)]
+    save(page)
+    page.expect("#write-problem", "The outcome is unknown")
+    assert (draft(page), other.get("doubt/key")) == ("ab", b"ab")
+    version = other.row("doubt/key")["version"]
+    save(page)
+    expect_saved(page)
+    assert other.row("doubt/key")["version"] == version
+
+
+def test_a_folder_of_100000_keys_loads_only_what_it_shows(page: Page, other: Gateway, proxy: Proxy) -> None:
+    other.fill([f"big/many/{number:06}" for number in range(100_000)])
+    other.put("big/other", b"")
+    page.open(f"{proxy.url}/ui/")
+    go(page, "list", "big/")
+    assert names(page) == ["many/", "other"]
+    go(page, "list", "big/many/")
+    assert names(page) == [f"{number:06}" for number in range(50)]
+    page.click("[name=next]")
+    eventually(lambda: names(page) == [f"{number:06}" for number in range(50, 100)], lambda: names(page))
+    page.click("#rows a")
+    page.expect("#facts", "1 B")
+    page.driver.back()
+    page.expect("#paging", "Page 2")
+    page.click("[name=previous]")
+    page.expect("#rows", "000000")
+    page.screenshot("keys-many")
+    page.find("#filter").send_keys("09999", Keys.ENTER)
+    eventually(lambda: names(page) == [f"{number:06}" for number in range(99_990, 100_000)], lambda: names(page))
+    assert proxy.api_bytes < 200_000, "a listing of all keys has 10 MB"
+
+    go(page, "list", "big/many/")
+    proxy.requests.clear()
+    started = time.monotonic()
+    for number in reversed(range(100)):
+        other.put(f"big/many/!{number:02}", b"")
+    page.expect("#rows", "!00")
+    scans = [path for path in proxy.requests if "/v1/kv?" in path]
+    assert len(scans) <= time.monotonic() - started + 2, "a busy folder is loaded at most once a second"
+    assert len(names(page)) == 50
+
+
+def test_the_files_need_no_token_and_have_a_strict_policy(secured_gateway: Team) -> None:
+    browser = {"Host": "kv.example.com", "Sec-Fetch-Site": "none"}
+    for path, status in (("/ui/", 200), ("/ui/javascript/src/index.js", 200), ("/ui/biome.json", 401), ("/uix", 403)):
+        with closing(secured_gateway.connect()) as connection:
+            connection.request("GET", path, headers=browser)
+            reply = connection.getresponse()
+        assert reply.status == status, path
+        if status == 200:
+            policy = reply.headers["Content-Security-Policy"].split("; ")
+            assert {"default-src 'none'", "script-src 'self'", "frame-ancestors 'none'"} <= set(policy)
+            assert "require-trusted-types-for 'script'" in policy
+            assert reply.headers["X-Content-Type-Options"] == "nosniff"
+
+
+def test_the_page_can_be_turned_off(page: Page, cluster: RealCluster) -> None:
+    with open_gateway(cluster, 9090, "ui.enabled=false") as gateway:
+        page.driver.get(f"{gateway.url}/ui")
+        page.expect("body", "turned off", "ui.enabled")
+        for path in ("/ui/", "/ui/main.js", "/ui/javascript/src/index.js"):
+            assert gateway.send("GET", path)[0] == 404
+        gateway.put("off/key", b"the API still works")

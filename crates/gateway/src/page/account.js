@@ -1,0 +1,68 @@
+// The client, the user's token, and what that token allows.
+
+import { Client } from "./javascript/src/index.js";
+
+/** @import { Grant, Identity } from "./javascript/src/index.js" */
+
+// The API is beside the page's directory, whatever prefix a proxy adds.
+const GATEWAY = new URL("..", import.meta.url).href;
+// One origin can serve several clusters, which must not get each other's tokens.
+const TOKEN = `scatter-token ${GATEWAY}`;
+const TIMEOUT_MS = 15_000;
+/** @type {Grant} */
+const ALL_KEYS = { prefix: "", read: true, write: true, singleKey: false };
+
+export const client = new Client({
+  servers: GATEWAY,
+  token: () => sessionStorage.getItem(TOKEN) ?? "",
+  timeoutMs: TIMEOUT_MS,
+});
+
+/** @type {Identity | null} */
+export let user = null;
+
+export function hasToken() {
+  return sessionStorage.getItem(TOKEN) !== null;
+}
+
+/**
+ * Keeps a token for the life of the tab, or forgets it.
+ * @param {string | null} token
+ */
+export function setToken(token) {
+  if (token === null) sessionStorage.removeItem(TOKEN);
+  else sessionStorage.setItem(TOKEN, token);
+}
+
+/** @param {AbortSignal} [signal] */
+export async function loadUser(signal) {
+  user = await client.identity({ signal });
+  return user;
+}
+
+/** Returns the user's prefixes. A server that does not enforce roles allows all keys besides. */
+export function grants() {
+  const own = user?.prefixes ?? [];
+  return user?.mode === "on" ? own : [ALL_KEYS, ...own.filter(({ prefix }) => prefix !== "")];
+}
+
+/**
+ * The server decides. This function and the next two only hide the controls that it would refuse.
+ * @param {string} key
+ */
+export function mayWrite(key) {
+  return grants().some(
+    ({ prefix, write, singleKey }) => write && (singleKey ? key === prefix : key.startsWith(prefix)),
+  );
+}
+
+/** @param {string} start The beginning of a key. */
+export function mayCreateBelow(start) {
+  return grants().some(({ prefix, write, singleKey }) => write && !singleKey && start.startsWith(prefix));
+}
+
+/** @param {string} start The beginning of a key. Without a slash, a scan needs the permission to read all keys. */
+export function mayList(start) {
+  const covers = (/** @type {string} */ prefix) => (start.includes("/") ? start.startsWith(prefix) : prefix === "");
+  return grants().some(({ prefix, read, singleKey }) => read && !singleKey && covers(prefix));
+}
