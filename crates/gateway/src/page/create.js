@@ -20,7 +20,7 @@ const UNIT_MS = new Map(Object.entries({ ms: 1, s: 1000, m: 60_000, h: 3_600_000
  * @returns {View}
  */
 export function createView(start) {
-  const name = input({ id: "new-key", class: "name", required: true, value: toVisible(start), autofocus: true });
+  const name = input({ id: "new-key", class: "name", required: true, value: toVisible(start), "data-focus": true });
   const ttl = input({ id: "new-ttl", placeholder: "None, or 30s, 15m, 12h, 7d" });
   const meta = input({ id: "new-meta", placeholder: "None, or up to 255 bytes" });
   const back = mayList(folderOf(start)) ? linkTo("list", folderOf(start)) : "#/";

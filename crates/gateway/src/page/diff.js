@@ -24,8 +24,10 @@ export function difference(before, after) {
   const split = (/** @type {Uint8Array} */ value, /** @type {typeof first} */ encoding) =>
     value.length === 0 ? [] : decode(value, isAlike ? encoding : ESCAPED).split("\n");
   const lines = compare(split(before, first), split(after, second));
+  // A final line feed ends a line, and does not begin another.
+  if (lines.at(-1)?.sign === " " && lines.at(-1)?.text === "") lines.pop();
   const total = (/** @type {string} */ sign) => lines.filter((line) => line.sign === sign).length;
-  const summary = `${plural(total("-"), "line")} removed, ${count(total("+"))} added`;
+  const summary = `${plural(total("+"), "line")} added${total("-") ? `, ${count(total("-"))} removed` : ""}`;
   const rows = make("div", { class: "diff", tabindex: "0", role: "region", "aria-label": "Difference" }, render(lines));
   return make("figure", {}, rows, make("figcaption", {}, summary));
 }
@@ -114,7 +116,7 @@ function counterpart(lines, index) {
   const sign = lines[index]?.sign;
   let [start, end] = [index, index];
   while (lines[start - 1]?.sign === sign) start--;
-  while (sign === "-" && lines[end]?.sign === sign) end++;
+  while (sign === "-" && lines[end]?.sign === sign && end < index + MAX_ROWS) end++;
   let removed = start;
   while (sign === "+" && lines[removed - 1]?.sign === "-") removed--;
   const other = lines[(sign === "-" ? end : removed) + index - start];

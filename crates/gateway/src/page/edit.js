@@ -58,7 +58,7 @@ export class Edit {
    * @param {Stored | null} current
    */
   noteCurrent(current) {
-    // During a save, the change is probably the user's own. A failed save reads the key again.
+    // During a save, the change is probably the user's own. The view is reloaded afterwards.
     if (!this.form.isBusy) this.#showConflict(current);
   }
 
@@ -113,7 +113,7 @@ export class Edit {
       const current = await readKey(key);
       if (!isSame(value, current?.value)) {
         this.#showConflict(current);
-        const text = "The key has changed, as shown above. Your edit is still here.";
+        const text = "The key has changed, as shown above. To replace that change, use the button beside it.";
         return this.form.report(notice("down", "Nothing was saved", text));
       }
       toast("The key already has your value.");

@@ -109,7 +109,7 @@ export function folderView(prefix) {
  * @param {string} prefix
  */
 function filter(folder, prefix) {
-  const label = "Names that begin with";
+  const label = "Name begins with";
   const value = toVisible(prefix.slice(folder.length));
   const field = input({ id: "filter", type: "search", "aria-label": label, placeholder: `${label} …`, value });
   const form = make("form", { role: "search" }, field);

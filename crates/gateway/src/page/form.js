@@ -1,6 +1,7 @@
 // The form that the views for new and for existing keys share.
 
 import { make, update } from "./dom.js";
+import { reload } from "./live.js";
 import { explain } from "./problems.js";
 import { describeEncoding, encode } from "./text.js";
 
@@ -10,7 +11,7 @@ import { describeEncoding, encode } from "./text.js";
 export class ValueForm {
   #area = make("textarea", {
     id: "draft",
-    rows: "14",
+    rows: "12",
     spellcheck: "false",
     autocapitalize: "off",
     autocomplete: "off",
@@ -78,10 +79,11 @@ export class ValueForm {
   /** @param {Content} content */
   report(content) {
     update(this.#problem, content);
+    this.#problem.scrollIntoView({ block: "nearest" });
   }
 
   /**
-   * Runs a review with its write, unless one is running. A failure keeps the input.
+   * Runs a review with its write, unless one is running, and then reloads the view. A failure keeps the input.
    * @param {() => Promise<void>} action
    */
   async run(action) {
@@ -94,6 +96,7 @@ export class ValueForm {
       this.report(explain(error, "Nothing was saved, and your edit is still here."));
     } finally {
       this.#setBusy(false);
+      reload();
     }
   }
 

@@ -7,7 +7,6 @@ import { deleteKey, readKey } from "./entries.js";
 import { count, countdown, duration, moment, size } from "./format.js";
 import { ConditionFailedError } from "./javascript/src/index.js";
 import { folderOf, linkTo } from "./links.js";
-import { reload } from "./live.js";
 import { explain, hasStatus } from "./problems.js";
 import { beginning, decode, describeEncoding, encodingOf, hexDump, isBinary, toVisible } from "./text.js";
 
@@ -60,7 +59,6 @@ export function keyView(key) {
       edit = null;
       show();
       title.focus();
-      if (body.isConnected) reload();
     });
     update(problem);
     show();
@@ -112,7 +110,8 @@ export function keyView(key) {
       const holder = current?.session ? await describeSession(current.session, signal) : null;
       signal.throwIfAborted();
       // A large value that the user has asked for stays until it changes.
-      stored = current && stored?.version === current.version ? { ...current, value: stored.value } : current;
+      if (current && stored?.version === current.version) current.value ??= stored.value;
+      stored = current;
       update(facts, stored && factsOf(stored, holder));
       edit?.noteCurrent(stored);
       show();

@@ -91,7 +91,7 @@ function open() {
   const wasFiltering = document.activeElement?.id === "filter";
   byId("view", HTMLElement).replaceChildren(view.element);
   const first =
-    view.element.querySelector(wasFiltering ? "#filter" : "[autofocus]") ?? view.element.querySelector("h1");
+    view.element.querySelector(wasFiltering ? "#filter" : "[data-focus]") ?? view.element.querySelector("h1");
   if (first instanceof HTMLElement) first.focus({ preventScroll: true });
   if (first instanceof HTMLInputElement) first.setSelectionRange(first.value.length, first.value.length);
   scrollTo(0, 0);

@@ -53,7 +53,9 @@ function describe(error) {
     ];
   }
   if (hasStatus(error, 401)) return ["Your token is not accepted", reasonOf(error)];
-  if (hasStatus(error, 403)) return ["You lack the permission", `${reasonOf(error)} An operator can grant it.`];
+  if (error instanceof RefusedError && error.status === 403) {
+    return ["You lack the permission", `Ask an operator for it. The gateway reports: ${error.detail}.`];
+  }
   if (error instanceof RefusedError) return ["The gateway refused the request", reasonOf(error)];
   if (error instanceof UnavailableError) return ["The cluster is unreachable", reasonOf(error)];
   return [error instanceof RangeError ? "The input is invalid" : "The request failed", reasonOf(error)];

@@ -20,6 +20,7 @@ const BOM = "\ufeff";
 const HIDDEN = /[\\\p{C}\p{Zl}\p{Zp}]/gu;
 const NOT_PLAIN = /(?![\t\n])[\p{Cc}\p{Cs}]/u;
 const SHORT_ESCAPES = new Map(Object.entries({ "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t" }));
+const [LINE_FEED, CARRIAGE_RETURN] = [10, 13];
 const HEX_ROW_BYTES = 16;
 
 /** @param {number} byte */
@@ -97,14 +98,14 @@ export function isBinary(value) {
 }
 
 /**
- * Returns the first bytes of a value, without the beginning of a divided character.
+ * Returns the first bytes of a value, without the beginning of a divided character or line end.
  * @param {Uint8Array} value
  * @param {number} limit
  */
 export function beginning(value, limit) {
   let end = limit;
   while (end > limit - 3 && (value[end] ?? 0) >> 6 === 2) end--;
-  return value.subarray(0, end);
+  return value.subarray(0, value[end] === LINE_FEED && value[end - 1] === CARRIAGE_RETURN ? end - 1 : end);
 }
 
 /** @param {Uint8Array} value */
