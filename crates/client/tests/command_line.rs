@@ -256,6 +256,31 @@ async fn connection_failure_exits_as_unavailable() {
     }
 }
 
+#[tokio::test]
+async fn a_list_of_gateways_fails_over_unless_a_write_may_have_arrived() {
+    let server = Server::start().await;
+    // The first port refuses connections, and the second closes them after it has read the request.
+    let refusing = tokio::net::TcpSocket::new_v4().expect("a socket");
+    refusing.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
+    let closing = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let [refuses, closes] = [refusing.local_addr(), closing.local_addr()].map(|address| address.expect("bound"));
+    tokio::spawn(async move {
+        while let Ok((mut socket, _)) = closing.accept().await {
+            let _ = socket.read(&mut [0; 1024]).await;
+        }
+    });
+    for (first, line, code) in [(refuses, &["put", "a", "b"][..], 0), (closes, &["get", "a"], 0), (closes, &["put", "a", "b"], 5)] {
+        server.next(200, "\"7\"", "");
+        let list = format!("http://user:secret@{first}/prefix,{}", server.url);
+        let run = scatterctl(&[("SCATTER_GATEWAY", &list)], line, b"").await;
+        assert_eq!(run.status.code(), Some(code), "{run:?}");
+    }
+    let seen = server.seen.lock();
+    let requests = Vec::from_iter(seen.iter().map(|(method, path, _, body)| format!("{method} {path} {}", text(body))));
+    assert_eq!(requests, ["PUT /v1/kv/a b", "GET /v1/kv/a "]);
+    assert!(seen.iter().all(|request| request.2.iter().all(|(name, _)| name != "authorization")));
+}
+
 const RING: &str = r#"{"cluster":"c","groups":[{"id":"abc","epoch":{"configuration":1,"range":1},
     "range":{"start":"","end":""},"leader":"1","members":[{"node":"1","role":"leader","reachable":true},
     {"node":"2","role":"follower","reachable":false}],"keys":3,"bytes":33,"ops_per_second":0,"pending":null}],

@@ -8,6 +8,7 @@ const model = {
   health: new Map(),
   problems: [],
   at: 0,
+  scale: 1,
 };
 // The offset of the admin server's clock from the browser's clock. All displayed times use the server's clock.
 let clockOffset = 0;
@@ -90,6 +91,21 @@ function updateModel(ring, nodes) {
     return group;
   });
   model.group = new Map(model.groups.map((group) => [group.id, group]));
+  layOut(model.groups);
+}
+// A group is drawn at least this fraction as wide as its share of the data, because a large partition has no width.
+const DATA_WIDTH = 0.25;
+// Sets each group's place in the ring diagram. Widened groups shrink all others by the factor `model.scale`.
+/** @type {(groups: {from: number, width: number, bytes: number, drawn?: object}[]) => void} */
+function layOut(groups) {
+  const total = groups.reduce((sum, group) => sum + group.bytes, 0) || 1,
+    extras = groups.map((group) => Math.max(0, (DATA_WIDTH * group.bytes) / total - group.width));
+  model.scale = 1 / extras.reduce((sum, extra) => sum + extra, 1);
+  let shift = 0;
+  for (const [index, group] of groups.entries()) {
+    group.drawn = { from: (group.from + shift) * model.scale, width: (group.width + extras[index]) * model.scale };
+    shift += extras[index];
+  }
 }
 
 const neighbour = (group, step) => model.groups[(group.index + step + model.groups.length) % model.groups.length];

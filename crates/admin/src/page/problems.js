@@ -53,7 +53,11 @@ const FINDINGS = {
     level: "warn",
     title: (all) => plural(all.length, "node is", "nodes are") + " dead",
     impact: REDUCED_REDUNDANCY,
-    action: () => ["Restart the nodes. If a node is permanently lost, remove it to replace its replicas immediately."],
+    action: () => [
+      "Restart the nodes. Otherwise spare nodes take over their replicas automatically, after " +
+        replacementDelay() +
+        ". Remove a permanently lost node to start that now.",
+    ],
   },
   superseded: {
     level: "warn",
@@ -140,6 +144,11 @@ const FINDINGS = {
     action: () => ["Enable TLS and authentication with a rolling restart. See ", code("docs/how-to/secure.md"), "."],
   },
 };
+/** @type {() => string} */
+function replacementDelay() {
+  const delay = [...model.health.values()].find((node) => node.settings)?.settings["policy.replace_dead_after_ms"];
+  return delay ? span(delay) : "5 min by default";
+}
 const UNKNOWN_FINDING = {
   level: "warn",
   title: (all) => all[0].text,
@@ -333,6 +342,7 @@ function showProblems(isGone) {
           one.since && span(now() - one.since),
           model.groups.length,
           model.nodes.length,
+          replacementDelay(),
         ]),
         build: () =>
           make(

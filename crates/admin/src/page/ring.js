@@ -29,7 +29,8 @@ function gaps() {
       !(model.groups.length === 1 && group.width === 1) &&
       missing > 0 &&
       missing < 0.5 + (1 - group.width) / 2;
-    return isGap ? [{ id: "gap " + group.range.end, state: "gap", from: share(group.range.end), width: missing }] : [];
+    const drawn = { from: (group.drawn.from + group.drawn.width) % 1, width: missing * model.scale };
+    return isGap ? [{ id: "gap " + group.range.end, state: "gap", width: missing, drawn }] : [];
   });
 }
 // Returns the arcs to draw, each with its start and end in degrees and the groups or gaps that it represents.
@@ -37,9 +38,9 @@ function arcs() {
   const large = new Array(SLOTS).fill(null),
     small = Array.from({ length: SLOTS }, () => []);
   for (const part of [...model.groups, ...gaps()]) {
-    const from = Math.round(part.from * SLOTS),
-      until = Math.round((part.from + part.width) * SLOTS);
-    if (from === until) small[Math.floor(part.from * SLOTS) % SLOTS].push(part);
+    const from = Math.round(part.drawn.from * SLOTS),
+      until = Math.round((part.drawn.from + part.drawn.width) * SLOTS);
+    if (from === until) small[Math.floor(part.drawn.from * SLOTS) % SLOTS].push(part);
     for (let slot = from; slot < until; slot += 1) {
       const old = large[slot % SLOTS];
       if (old && old !== part) small[slot % SLOTS].push(old);
@@ -124,6 +125,16 @@ function scaleOf(all) {
   return { counts, order: order.map(([value]) => value) };
 }
 
+// Returns the place of a key in the diagram, within its group's arc or the gap after the preceding group.
+/** @type {(lookup: {position: string}) => number} */
+function spotOf({ position }) {
+  const group = model.groups.findLast((one) => one.range.start <= position) || model.groups.at(-1);
+  if (!group) return share(position);
+  const offset = (share(position) - group.from + 1) % 1;
+  if (offset > group.width) return group.drawn.from + group.drawn.width + (offset - group.width) * model.scale;
+  return group.drawn.from + group.drawn.width * (group.width === MIN_WIDTH ? 0.5 : offset / group.width);
+}
+
 function drawRing() {
   const all = arcs(),
     scale = scaleOf(all),
@@ -193,23 +204,17 @@ function drawRing() {
       },
     })),
   );
+  const spot = lookup && spotOf(lookup);
   show(
     by("spot"),
     lookup
       ? [
           {
             key: lookup.position,
-            signature: "",
+            signature: spot,
             build: () =>
               shape("path", {
-                d:
-                  "M" +
-                  point(share(lookup.position), INNER - 4) +
-                  "L" +
-                  point(share(lookup.position) + 0.012, INNER - 20) +
-                  "L" +
-                  point(share(lookup.position) - 0.012, INNER - 20) +
-                  "Z",
+                d: `M${point(spot, INNER - 4)}L${point(spot + 0.012, INNER - 20)}L${point(spot - 0.012, INNER - 20)}Z`,
               }),
           },
         ]
@@ -218,6 +223,7 @@ function drawRing() {
   put(by("count"), count(model.groups.length));
   put(by("count-more"), model.groups.length === 1 ? "group" : "groups");
   showLegend(scale);
+  put(by("widened"), model.scale < 0.98 ? "Groups with much data are drawn wider than their ranges." : "");
 }
 
 function showLegend(scale) {

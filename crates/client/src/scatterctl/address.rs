@@ -19,6 +19,14 @@ pub(crate) struct Address {
 }
 
 impl Address {
+    /// Parses one or more addresses with commas between them. A single address may have a comma in its password.
+    pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+        if Url::parse(text).is_ok_and(|url| url.password().is_some_and(|password| password.contains(','))) {
+            return Ok(vec![Self::parse(text)?]);
+        }
+        text.split(',').map(Self::parse).collect()
+    }
+
     /// Parses `http://host:port` or `https://host:port`. The scheme is optional, and a reverse proxy's path prefix is
     /// allowed.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
@@ -89,6 +97,16 @@ mod tests {
         }
         let address = Address::parse("http://user:secret@a:1").expect("a URL");
         assert_eq!((address.base.as_str(), address.shown.as_str()), ("http://user:secret@a:1", "http://a:1"));
+    }
+
+    #[test]
+    fn commas_separate_addresses_except_in_a_password() {
+        let shown = |text| Address::parse_list(text).map(|all| Vec::from_iter(all.into_iter().map(|it| it.shown)));
+        for text in ["http://a:1,http://b:2", "a:1, b:2", "http://u:p@a:1,http://u:p@b:2"] {
+            assert_eq!(shown(text).expect(text), ["http://a:1", "http://b:2"]);
+        }
+        assert_eq!(shown("http://u:p,q@a:1").expect("a URL"), ["http://a:1"]);
+        shown("a:1,").expect_err("an empty address");
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod cut;
 mod data_file;
 mod folder;
 mod follow;
+mod history;
 mod inspect;
 mod manifest;
 mod moment;
@@ -44,6 +45,7 @@ pub(crate) async fn backup(connections: &Connections, output: &Output, command: 
         BackupCommand::Follow(options) => follow::follow(&connections.gateway()?, options).await,
         BackupCommand::Unfollow => follow::unfollow(&connections.gateway()?, output).await,
         BackupCommand::Undo(options) => undo::undo(&connections.gateway()?, output, options).await,
+        BackupCommand::History(options) => history::history(output, options).await,
         BackupCommand::List { target } => inspect::list(output, &Store::open(&target)?).await,
         BackupCommand::Verify { source } => inspect::verify(output, Store::open(&source)?).await,
     }

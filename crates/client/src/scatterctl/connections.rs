@@ -13,7 +13,7 @@ use std::time::Duration;
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Connections {
-    /// Gateway or node for data commands [default: $SCATTER_GATEWAY or http://127.0.0.1:8080]
+    /// Gateway or node for data commands, or several with commas [default: $SCATTER_GATEWAY or http://127.0.0.1:8080]
     #[arg(long, value_name = "URL", global = true)]
     gateway: Option<String>,
     /// Admin server for cluster commands [default: $SCATTER_ADMIN or http://127.0.0.1:8081]
@@ -53,15 +53,27 @@ impl Connections {
         flag.clone().or_else(|| std::env::var(server.variable()).ok())
     }
 
-    pub(crate) fn address(&self, server: Server) -> Result<Address, Failure> {
+    pub(crate) fn addresses(&self, server: Server) -> Result<Vec<Address>, Failure> {
         let default = if server == Server::Gateway { "http://127.0.0.1:8080" } else { "http://127.0.0.1:8081" };
-        Address::parse(self.url(server).as_deref().unwrap_or(default)).map_err(|text| Failure::new(Exit::Usage, text))
+        Address::parse_list(self.url(server).as_deref().unwrap_or(default)).map_err(|text| Failure::new(Exit::Usage, text))
     }
 
     fn remote(&self, server: Server) -> Result<Remote, Failure> {
-        let address = self.address(server)?;
-        let server_credentials = self.credentials.for_server(&address)?;
-        Remote::new(server, address, &server_credentials, self.timeout)
+        self.remote_at(server, self.addresses(server)?)
+    }
+
+    fn remote_at(&self, server: Server, addresses: Vec<Address>) -> Result<Remote, Failure> {
+        let with_credentials = |address: Address| self.credentials.for_server(&address).map(|found| (address, found));
+        let servers = addresses.into_iter().map(with_credentials).collect::<Result<_, _>>()?;
+        Remote::with_failover(server, servers, self.timeout)
+    }
+
+    /// Returns a separate client for each of the user's gateways. See [`Self::named_servers`].
+    pub(crate) fn each_gateway(&self) -> Result<Vec<Remote>, Failure> {
+        if !self.named_servers().contains(&Server::Gateway) {
+            return Ok(Vec::new());
+        }
+        self.addresses(Server::Gateway)?.into_iter().map(|it| self.remote_at(Server::Gateway, vec![it])).collect()
     }
 
     /// Returns the servers (gateway, admin server) whose URL the user has set, or both if neither URL is set. If only

@@ -206,8 +206,9 @@ impl Cluster<'_> {
                     print_stderr(&format!("start it again with: {}", restart_command(arguments, number)));
                 }
             }
+            let admin = self.members.iter().find(|member| member.name == layout::ADMIN).map(Member::url);
             if let Some(count) = grow::requested(self.dir)
-                && let Err(error) = grow::reply(self.dir, self.grow(count, arguments.secure))
+                && let Err(error) = grow::reply(self.dir, admin, self.grow(count, arguments.secure))
             {
                 print_stderr(&format!("cannot reply to `scatterctl dev --add`: {error}"));
             }

@@ -9,13 +9,15 @@ use crate::server::Effect;
 use arc_swap::ArcSwap;
 use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
-use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
+use reqwest::{Client, Method, Request, RequestBuilder, Response, StatusCode};
 use scatter_tls::client;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) struct HttpClient {
-    address: Address,
+    pub(crate) address: Address,
     credentials: ServerCredentials,
+    connect_timeout: Option<Duration>,
     current: ArcSwap<Loaded>,
 }
 
@@ -26,18 +28,28 @@ struct Loaded {
 }
 
 impl HttpClient {
-    pub(crate) fn new(address: Address, credentials: ServerCredentials) -> Result<Self, Failure> {
-        let loaded = Loaded { fingerprint: credentials.fingerprint(), client: build(&address, &credentials)? };
-        Ok(Self { address, credentials, current: ArcSwap::from_pointee(loaded) })
+    pub(crate) fn new(address: Address, credentials: ServerCredentials, connect_timeout: Option<Duration>) -> Result<Self, Failure> {
+        let loaded = Loaded { fingerprint: credentials.fingerprint(), client: build(&address, &credentials, connect_timeout)? };
+        Ok(Self { address, credentials, connect_timeout, current: ArcSwap::from_pointee(loaded) })
     }
 
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
         self.current.load().client.request(method, format!("{}{path}", self.address.base))
     }
 
+    /// Returns a copy of a request to `other` that goes to this server, without the password in the other's URL.
+    pub(crate) fn adopt(&self, request: &Request, other: &Self) -> Option<Request> {
+        let path = request.url().as_str().strip_prefix(&other.address.shown)?;
+        let (mut copy, own) = (request.try_clone()?, self.request(Method::GET, path).build().ok()?);
+        copy.url_mut().clone_from(own.url());
+        copy.headers_mut().remove(AUTHORIZATION);
+        copy.headers_mut().extend(own.headers().clone());
+        Some(copy)
+    }
+
     /// Sends a request. Repeats it once if it has failed without effect and the credentials have changed.
-    pub(crate) async fn send(&self, request: RequestBuilder, effect: Effect) -> reqwest::Result<Response> {
-        let (request, used) = (request.build()?, self.current.load_full());
+    pub(crate) async fn send(&self, request: Request, effect: Effect) -> reqwest::Result<Response> {
+        let used = self.current.load_full();
         let copy = request.try_clone();
         let result = used.client.execute(request).await;
         let had_no_effect = match &result {
@@ -63,13 +75,13 @@ impl HttpClient {
         if fingerprint == self.current.load().fingerprint {
             return false;
         }
-        let Ok(client) = build(&self.address, &credentials) else { return false };
+        let Ok(client) = build(&self.address, &credentials, self.connect_timeout) else { return false };
         self.current.store(Arc::new(Loaded { fingerprint, client }));
         true
     }
 }
 
-fn build(address: &Address, credentials: &ServerCredentials) -> Result<Client, Failure> {
+fn build(address: &Address, credentials: &ServerCredentials, connect_timeout: Option<Duration>) -> Result<Client, Failure> {
     let usage = |text: String| Failure::new(Exit::Usage, text);
     let is_tls = address.base.starts_with("https:");
     // Redirects are reported instead of followed, because a redirect can turn a write into a GET. Compression is
@@ -87,6 +99,7 @@ fn build(address: &Address, credentials: &ServerCredentials) -> Result<Client, F
     let tls =
         if is_tls { client::config(credentials.authority.as_deref(), identity)? } else { client::without_roots() };
     let http = Client::builder().tcp_nodelay(true).redirect(Policy::none()).default_headers(headers);
+    let http = connect_timeout.into_iter().fold(http, reqwest::ClientBuilder::connect_timeout);
     let http = if address.is_local { http.no_proxy() } else { http }.use_preconfigured_tls(tls);
     http.build().map_err(|error| usage(error.to_string()))
 }

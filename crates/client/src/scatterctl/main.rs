@@ -21,6 +21,7 @@ mod drain;
 mod duration;
 mod error;
 mod escape;
+mod help;
 mod http_client;
 mod keys;
 mod load;
@@ -43,7 +44,7 @@ mod txn;
 mod watch;
 
 use arguments::{Arguments, Command};
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 use error::{Exit, Failure};
 use output::Output;
 use std::process::ExitCode;
@@ -67,7 +68,7 @@ fn main() -> ExitCode {
     if let Some(result) = lock::run_if_helper() {
         return result.map_or_else(|error| fail(&error.into()), |()| ExitCode::SUCCESS);
     }
-    let arguments = match Arguments::try_parse() {
+    let arguments = match help::parse(&Vec::from_iter(std::env::args_os())) {
         Ok(arguments) => arguments,
         Err(message) => return print_clap_message(&message),
     };

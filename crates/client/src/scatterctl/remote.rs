@@ -15,6 +15,8 @@ use scatter_tls::client;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The bytes of a key that are percent-encoded in a path: all except unreserved characters and the slash.
@@ -39,12 +41,18 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(90);
 /// The environment variables that configure a proxy.
 const PROXIES: [&str; 6] = ["http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
 
-/// An HTTP client for one server.
+/// If there are several servers, a request moves on after waiting this long for a connection.
+const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// An HTTP client for one server, or for several equivalent ones.
 #[derive(Clone)]
 pub(crate) struct Remote {
     server: Server,
-    http: Arc<HttpClient>,
-    address: Address,
+    clients: Arc<[HttpClient]>,
+    /// The index of the server that gets the next request. It changes when that server fails to respond.
+    current: Arc<AtomicUsize>,
+    /// The URLs of all servers, for display.
+    urls: Arc<str>,
     timeout: Option<Duration>,
 }
 
@@ -55,13 +63,28 @@ impl Remote {
         server_credentials: &ServerCredentials,
         timeout: Option<Duration>,
     ) -> Result<Self, Failure> {
-        let http = Arc::new(HttpClient::new(address.clone(), server_credentials.clone())?);
-        Ok(Self { server, http, address, timeout })
+        Self::with_failover(server, vec![(address, server_credentials.clone())], timeout)
+    }
+
+    /// Returns a client that tries `servers` in turn. There must be at least one.
+    pub(crate) fn with_failover(
+        server: Server,
+        servers: Vec<(Address, ServerCredentials)>,
+        timeout: Option<Duration>,
+    ) -> Result<Self, Failure> {
+        let urls = Vec::from_iter(servers.iter().map(|(address, _)| address.shown.as_str())).join(",").into();
+        let connect_timeout = (servers.len() > 1).then_some(FAILOVER_CONNECT_TIMEOUT);
+        let clients = servers.into_iter().map(|(address, found)| HttpClient::new(address, found, connect_timeout));
+        Ok(Self { server, clients: clients.collect::<Result<_, _>>()?, current: Arc::default(), urls, timeout })
+    }
+
+    fn http(&self) -> &HttpClient {
+        &self.clients[self.current.load(Relaxed)]
     }
 
     /// Reads the credentials again, and returns true if they have changed. A failed request does this by itself.
     pub(crate) fn reload_credentials(&self) -> bool {
-        self.http.reload()
+        self.clients.iter().filter(|client| client.reload()).count() > 0
     }
 
     /// Fetches the current user's identity and roles from `/v1/auth`, which all Scatter servers serve as plain JSON.
@@ -103,9 +126,9 @@ impl Remote {
         Self { timeout: self.timeout.or(Some(timeout)), ..self.clone() }
     }
 
-    /// Returns the server's URL for display.
+    /// Returns the server's URL for display, or those of all servers.
     pub(crate) fn url(&self) -> &str {
-        &self.address.shown
+        &self.urls
     }
 
     /// Builds a request for any route of the data port.
@@ -126,7 +149,7 @@ impl Remote {
 
     /// Builds a request whose response may last forever.
     pub(crate) fn without_timeout(&self, method: Method, path: &str) -> RequestBuilder {
-        self.http.request(method, path)
+        self.clients[0].request(method, path)
     }
 
     /// Returns the timeout of a data request.
@@ -137,13 +160,13 @@ impl Remote {
     /// Builds a GET request to the admin server.
     pub(crate) fn get(&self, path: &str) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT) + TIMEOUT_MARGIN;
-        self.http.request(Method::GET, path).timeout(timeout)
+        self.without_timeout(Method::GET, path).timeout(timeout)
     }
 
     /// Builds a POST request for an admin operation.
     pub(crate) fn post(&self, path: &str, body: &serde_json::Value) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(ADMIN_TIMEOUT) + TIMEOUT_MARGIN;
-        self.http.request(Method::POST, path).timeout(timeout).json(body)
+        self.without_timeout(Method::POST, path).timeout(timeout).json(body)
     }
 
     /// Sends a request and reads the whole response. An unsuccessful response becomes an error with the matching exit
@@ -152,9 +175,31 @@ impl Remote {
         self.finish(self.begin(request, effect).await?, effect).await
     }
 
-    /// The first half of [`Self::send`]: returns once the response headers have arrived.
+    /// The first half of [`Self::send`]: returns once the response headers have arrived. Tries the next server if
+    /// one does not respond, unless the request is a write that may have arrived.
     pub(crate) async fn begin(&self, request: RequestBuilder, effect: Effect) -> Result<Response, Failure> {
-        self.http.send(request, effect).await.map_err(|error| self.send_error(&error, effect))
+        // Every request is built for the first server.
+        let request = request.build().map_err(|error| self.send_error(&error, effect, self.url()))?;
+        if let [only] = &*self.clients {
+            return only.send(request, effect).await.map_err(|error| self.send_error(&error, effect, self.url()));
+        }
+        let (first, count) = (self.current.load(Relaxed), self.clients.len());
+        let mut failure = Failure::new(Exit::Usage, format!("cannot send the request to {}", self.url()));
+        for index in (first..count).chain(0..first) {
+            let client = &self.clients[index];
+            let Some(copy) = client.adopt(&request, &self.clients[0]) else { break };
+            let error = match client.send(copy, effect).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            // A concurrent request may have moved on already.
+            let _ = self.current.compare_exchange(index, (index + 1) % count, Relaxed, Relaxed);
+            failure = self.send_error(&error, effect, &client.address.shown);
+            if effect == Effect::Write && !error.is_connect() {
+                break;
+            }
+        }
+        Err(failure)
     }
 
     /// The second half of [`Self::send`]: reads and checks the response.
@@ -178,7 +223,7 @@ impl Remote {
             return Err(self.foreign(status, &headers, effect));
         }
         if let Some(encoding) = response::encoding(&headers) {
-            let text = format!("a proxy applied {encoding} encoding to the response from {}", self.address.shown);
+            let text = format!("a proxy applied {encoding} encoding to the response from {}", self.http().address.shown);
             return Err(self.no_response_error(text, effect, Exit::Error));
         }
         let body = self.read_body(response, effect).await?;
@@ -196,7 +241,7 @@ impl Remote {
             } else {
                 ""
             };
-            let text = format!("{} {too_old}is not the {}: {}", self.address.shown, self.server.name(), problem.detail);
+            let text = format!("{} {too_old}is not the {}: {}", self.http().address.shown, self.server.name(), problem.detail);
             Failure::new(Exit::Error, format!("{text}; {}", self.server.hint()))
         } else if is_txn && status == StatusCode::CONFLICT && problem.retryable {
             // Other transactions kept a key locked. Unlike a failed addition, this is temporary.
@@ -211,7 +256,7 @@ impl Remote {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| self.truncated_error(&error, effect))? {
             if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-                let text = format!("the response from {} exceeds {MAX_RESPONSE_BYTES} bytes", self.address.shown);
+                let text = format!("the response from {} exceeds {MAX_RESPONSE_BYTES} bytes", self.http().address.shown);
                 return Err(self.no_response_error(text, effect, Exit::Error));
             }
             body.extend_from_slice(&chunk);
@@ -223,7 +268,7 @@ impl Remote {
     pub(crate) fn foreign(&self, status: StatusCode, headers: &HeaderMap, effect: Effect) -> Failure {
         let (name, description) = (self.server.name(), response::description(status, headers));
         let text =
-            format!("{} responds but is not a Scatter {name}: {description}; {}", self.address.shown, self.hint());
+            format!("{} responds but is not a Scatter {name}: {description}; {}", self.http().address.shown, self.hint());
         let exit = response::foreign_exit(status, effect);
         let failure =
             if exit == Exit::Unknown { self.no_response_error(text, effect, exit) } else { Failure::new(exit, text) };
@@ -231,8 +276,8 @@ impl Remote {
     }
 
     /// Returns the error for a request that got no response.
-    fn send_error(&self, error: &reqwest::Error, effect: Effect) -> Failure {
-        let (name, cause, url) = (self.server.name(), cause(error), &self.address.shown);
+    fn send_error(&self, error: &reqwest::Error, effect: Effect, url: &str) -> Failure {
+        let (name, cause) = (self.server.name(), cause(error));
         if error.is_builder() {
             return Failure::new(Exit::Usage, format!("cannot build the HTTP request: {cause}"));
         }
@@ -250,7 +295,7 @@ impl Remote {
         let text = format!(
             "the response from the {} at {} is truncated: {}",
             self.server.name(),
-            self.address.shown,
+            self.http().address.shown,
             cause(error)
         );
         self.no_response_error(text, effect, Exit::Unavailable)
@@ -269,7 +314,7 @@ impl Remote {
     fn hint(&self) -> String {
         let hint = self.server.hint();
         let is_set = |name: &&&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        match PROXIES.iter().find(is_set).filter(|_| !self.address.is_local) {
+        match PROXIES.iter().find(is_set).filter(|_| !self.http().address.is_local) {
             Some(variable) => format!("{hint}; the proxy in ${variable} is used for hosts not in $no_proxy"),
             None => hint,
         }

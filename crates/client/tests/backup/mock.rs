@@ -72,6 +72,8 @@ pub(crate) struct Mock {
     pub(crate) open_cuts: usize,
     pub(crate) max_value_bytes: Option<usize>,
     pub(crate) objects: BTreeMap<String, Bytes>,
+    /// The `x-amz-server-side-encryption*` headers of each upload, as sorted `NAME=VALUE` without that prefix.
+    pub(crate) encryptions: BTreeSet<String>,
     pub(crate) has_object_lock: bool,
     /// True if the bucket's policy denies uploads without `If-None-Match`.
     pub(crate) demands_condition: bool,
@@ -363,7 +365,14 @@ impl Mock {
             "PUT" if self.has_object_lock && !head.headers.contains_key("x-amz-checksum-sha256") => {
                 return s3_error(400, "InvalidRequest", "Object Lock needs Content-MD5 or an x-amz-checksum- header");
             }
-            "PUT" => drop(self.objects.insert(name.to_owned(), body)),
+            "PUT" => {
+                let encryption = BTreeSet::from_iter(head.headers.iter().filter_map(|(name, value)| {
+                    let name = name.as_str().strip_prefix("x-amz-server-side-encryption")?;
+                    Some(format!("{name}={}", value.to_str().expect("ASCII")))
+                }));
+                self.encryptions.insert(Vec::from_iter(encryption).join(" "));
+                self.objects.insert(name.to_owned(), body);
+            }
             "DELETE" => drop(self.objects.remove(name)),
             _ if name.is_empty() => return reply(200, &[], self.s3_listing(&parameter(head, "prefix"))),
             _ if !self.objects.contains_key(name) => return s3_error(404, "NoSuchKey", "absent"),

@@ -2,6 +2,7 @@
 
 mod create;
 mod follow;
+mod history;
 mod mock;
 mod restore;
 mod s3;

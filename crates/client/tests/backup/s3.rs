@@ -159,3 +159,41 @@ async fn oversized_listing_is_refused() {
     setup.mock.lock().objects.insert("x".repeat(16 << 20), "".into());
     setup.expect(1, "backup list s3://bucket", "the response exceeds").await;
 }
+
+#[tokio::test]
+async fn every_upload_requests_the_configured_encryption() {
+    for (variables, headers) in [
+        ("AWS_SERVER_SIDE_ENCRYPTION=AES256", "=AES256"),
+        ("AWS_SERVER_SIDE_ENCRYPTION=aws:kms", "=aws:kms"),
+        ("AWS_SERVER_SIDE_ENCRYPTION=aws:kms:dsse AWS_SSE_KMS_KEY_ID=k", "-aws-kms-key-id=k =aws:kms:dsse"),
+        ("AWS_SSE_KMS_KEY_ID=k AWS_SSE_BUCKET_KEY_ENABLED=true", "-aws-kms-key-id=k -bucket-key-enabled=true =aws:kms"),
+        (
+            "AWS_SERVER_SIDE_ENCRYPTION=sse-c AWS_SSE_CUSTOMER_KEY_BASE64=a2V5",
+            "-customer-algorithm=AES256 -customer-key-md5=PG4LipwVIkqCKLmpjKFTHQ== -customer-key=a2V5",
+        ),
+    ] {
+        let (setup, prelude) = (Setup::new().await, format!("export {variables}"));
+        // Uploads with a checksum use a second client.
+        setup.mock.lock().has_object_lock = variables.contains("KEY_ID");
+        finish(setup.spawn(&prelude, CREATE), Some(0), "created").await;
+        setup.take_data();
+        finish(setup.spawn(&prelude, "restore s3://bucket/t"), Some(0), "restored").await;
+        assert_eq!(setup.take_data(), sample());
+        let _follower = setup.spawn(&prelude, "backup follow s3://bucket/chains");
+        setup.wait_for_request("PUT /v1/last-restore-point").await;
+        assert_eq!(Vec::from_iter(setup.mock.lock().encryptions.clone()), [headers]);
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_would_be_ignored_is_refused_before_any_request() {
+    let setup = Setup::new().await;
+    for (variables, message) in [
+        ("AWS_SERVER_SIDE_ENCRYPTION=AES256 AWS_SSE_KMS_KEY_ID=k", "needs AWS_SERVER_SIDE_ENCRYPTION=aws:kms"),
+        ("AWS_SSE_CUSTOMER_KEY_BASE64=a2V5", "needs AWS_SERVER_SIDE_ENCRYPTION=sse-c"),
+        ("AWS_SERVER_SIDE_ENCRYPTION=kms", "must be AES256, aws:kms"),
+    ] {
+        finish(setup.spawn(&format!("export {variables}"), CREATE), Some(2), message).await;
+    }
+    assert_eq!(setup.requests(""), [""; 0]);
+}

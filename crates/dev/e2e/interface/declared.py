@@ -26,7 +26,8 @@ def command_flags(programs: Path, command: list[str], global_flags: set[str]) ->
                 found |= {f"{long} {choice}" for choice in choices.split(", ")}
     yield " ".join(command)
     yield from (" ".join([*command, flag]) for flag in found - global_flags)
-    for name in re.findall(r"^  ([a-z][\w-]*)  ", text.partition("Commands:\n")[2].split("\n\n")[0], re.MULTILINE):
+    lists = re.findall(r"^(?:Commands|\w+ commands):\n((?:.+\n)+)", text, re.MULTILINE)
+    for name in re.findall(r"^  ([a-z][\w-]*)  ", "".join(lists), re.MULTILINE):
         if name != "help":
             yield from command_flags(programs, [*command, name], global_flags or found)
 

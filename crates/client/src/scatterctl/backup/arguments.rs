@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const S3_HELP: &str = "\
-S3 is configured by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.";
+S3 is configured by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
+AWS_SERVER_SIDE_ENCRYPTION or AWS_SSE_KMS_KEY_ID makes S3 encrypt the files.";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum BackupCommand {
@@ -23,6 +24,9 @@ pub(crate) enum BackupCommand {
     /// Reverts the changes of a period, except for keys that have changed again since
     #[command(after_help = S3_HELP)]
     Undo(Undo),
+    /// Lists the earlier values of a key from a continuous backup, newest first
+    #[command(after_help = S3_HELP)]
+    History(History),
     /// Lists the backups and the restorable periods in a target, oldest first
     #[command(after_help = S3_HELP)]
     List {
@@ -99,6 +103,26 @@ pub(crate) struct Undo {
     /// Lists what would happen to each key, and writes nothing
     #[arg(long)]
     pub(super) dry_run: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct History {
+    /// The target of `backup follow`, or one chain in it
+    pub(super) source: PathBuf,
+    /// The key
+    pub(super) key: OsString,
+    /// Lists only the changes since this time: 2027-01-31T14:30:00Z, 14:30 or '10m ago'
+    #[arg(long, value_name = "TIME", value_parser = When::parse)]
+    pub(super) from: Option<When>,
+    /// Lists only the changes up to this time
+    #[arg(long, value_name = "TIME", value_parser = When::parse)]
+    pub(super) to: Option<When>,
+    /// Maximum number of versions
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u16).range(1..))]
+    pub(super) limit: u16,
+    /// Writes the raw value of this version to standard output
+    #[arg(long, conflicts_with = "limit")]
+    pub(super) version: Option<u64>,
 }
 
 #[derive(Args, Debug)]

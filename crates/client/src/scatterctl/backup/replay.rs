@@ -3,7 +3,7 @@
 use super::chain::Files;
 use super::change_file::{self, Name, Point};
 use super::data_file::{self, MAX_BYTES, Selection};
-use super::manifest::{self, Defect, Manifest, Summary, Time};
+use super::manifest::{self, Defect, FileEntry, Manifest, Summary, Time};
 use super::moment::Moment;
 use super::sorter::{MAX_BUFFER_BYTES, Row, Run, Sorter};
 use super::store::Store;
@@ -18,6 +18,8 @@ use scatter_protocol::types::Version;
 
 /// The number of compressed files that are fetched ahead.
 const MAX_CONCURRENT_FETCHES: usize = 6;
+/// A search for the latest changes of a key can stop after each run of this many files.
+const FILES_PER_STEP: usize = 32;
 /// A batch of writes ends at this size. Checkpoints count batches.
 pub(super) const BATCH_BYTES: usize = 8 << 20;
 
@@ -91,6 +93,39 @@ impl RestorePoint {
         Ok((version, start))
     }
 
+    /// Visits the rows of one key, from the newest files to the full backup, and omits the files that were complete
+    /// before `since`. Stops soon after `visit` has returned true, and then returns true. The visited rows always
+    /// include all versions above the lowest of them.
+    pub(super) async fn read_key_backwards(
+        &self,
+        key: &Key,
+        since: Moment,
+        mut visit: impl FnMut(Row) -> Result<bool, Failure>,
+    ) -> Result<bool, Failure> {
+        let (selections, mut path) = ([Selection { from: key.bytes().to_vec(), to: Vec::new() }], self.path()?);
+        let earlier = path.iter().position(|name| name.time.is_some_and(|time| time < since));
+        path.truncate(earlier.unwrap_or(path.len()));
+        let is_done = std::cell::Cell::new(false);
+        let mut visit = |row: Row| {
+            if row.key() == &key.bytes()[..] && visit(row)? {
+                is_done.set(true);
+            }
+            Ok(())
+        };
+        for files in path.chunks(FILES_PER_STEP) {
+            self.read_changes(files, (0, u64::MAX), &selections, &mut visit).await?;
+            if is_done.get() {
+                return Ok(true);
+            }
+        }
+        if earlier.is_none() {
+            let position = key.position().to_string();
+            let files = self.manifest.files.iter().filter(|file| file.first <= position && position <= file.last);
+            self.read_data(files, &selections, &mut visit).await?;
+        }
+        Ok(is_done.get())
+    }
+
     /// Returns the restore point's change files, newest first.
     fn path(&self) -> Result<Vec<Name>, Failure> {
         self.files.path_to(self.file).map_err(|defect| defect.failure(&self.chain))
@@ -99,10 +134,19 @@ impl RestorePoint {
     async fn read_base(
         &self,
         selections: &[Selection],
+        visit: impl FnMut(Row) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let files = self.manifest.files.iter().filter(|file| selections.iter().any(|it| it.may_match(file)));
+        self.read_data(files, selections, visit).await
+    }
+
+    async fn read_data(
+        &self,
+        files: impl Iterator<Item = &FileEntry> + Clone,
+        selections: &[Selection],
         mut visit: impl FnMut(Row) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let (chain, bar) = (&self.chain, progress("reading", None));
-        let files = self.manifest.files.iter().filter(|file| selections.iter().any(|it| it.may_match(file)));
         let mut contents = fetch(chain, files.clone().map(|file| file.name.clone()));
         for file in files {
             let frames = contents.try_next().await?.unwrap_or_default();

@@ -149,6 +149,22 @@ impl Timeline {
         Ok((chain.store.clone(), point))
     }
 
+    /// Returns the chains that overlap a period, each with its first and last intact restore point. The chain that ends
+    /// last comes first. Fails unless the chains are of one cluster.
+    pub(super) fn chains_between(&self, from: Moment, to: Moment) -> Result<Vec<(Store, Moment, Moment)>, Failure> {
+        let periods = self.chains.iter().filter_map(|chain| Some((chain, chain.period()?)));
+        let mut found = Vec::from_iter(periods.filter(|(_, (first, last))| *first <= to && from <= *last));
+        found.sort_by_key(|(_, (_, last))| std::cmp::Reverse(*last));
+        let Some((newest, _)) = found.first() else {
+            self.chains.iter().filter(|chain| !chain.is_incomplete()).try_for_each(Chain::check)?;
+            return Err(self.no_point(if from == Moment(0) { to } else { from }));
+        };
+        if let Some(doubt) = self.doubt().filter(|_| found.iter().any(|(other, _)| other.is_foreign_to(newest))) {
+            return Err(error(format!("{doubt}; name the chain to use, or a period of one cluster")));
+        }
+        Ok(found.into_iter().map(|(chain, (first, last))| (chain.store.clone(), first, last)).collect())
+    }
+
     fn covers(&self, chain: &Chain, time: Moment, side: Side) -> bool {
         let Some((first, last)) = chain.first().zip(chain.last()) else { return false };
         let is_final = self.chains.iter().all(|other| other.is_foreign_to(chain) || other.last() <= Some(last));

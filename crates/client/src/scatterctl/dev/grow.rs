@@ -8,9 +8,13 @@ use super::cluster_dir::{ClusterDir, RUN_LOCK};
 use super::layout::Member;
 use super::process::{probe_readyz, running_pid};
 use super::{POLL_INTERVAL, READY_TIMEOUT};
-use crate::admin_api::list;
+use crate::address::Address;
+use crate::admin_api::{list, query};
+use crate::credentials::ServerCredentials;
 use crate::error::{Exit, Failure};
 use crate::output::{Output, cell};
+use crate::remote::Remote;
+use crate::server::Server;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,6 +41,9 @@ pub(super) async fn add(dir: &ClusterDir, output: &Output, count: u16) -> Result
     let (nodes, deadline) = (list(&reply, "nodes"), Instant::now() + READY_TIMEOUT);
     for node in nodes {
         wait_ready(dir, node, deadline).await?;
+    }
+    if let Some(admin) = reply["admin"].as_str() {
+        wait_listed(dir, admin, nodes, deadline).await?;
     }
     let added: Vec<_> =
         nodes.iter().map(|node| format!("{} is ready: {}", cell(&node["name"]), cell(&node["http"]))).collect();
@@ -78,16 +85,37 @@ async fn wait_ready(dir: &ClusterDir, node: &Value, deadline: Instant) -> Result
     }
 }
 
+/// Waits until the admin server lists the nodes as alive, which takes a round of gossip and a new poll.
+async fn wait_listed(dir: &ClusterDir, admin: &str, nodes: &[Value], deadline: Instant) -> Result<(), Failure> {
+    let is_secure = admin.starts_with("https:");
+    let credentials = if is_secure { super::secure::credentials(dir, "operator") } else { ServerCredentials::default() };
+    let address = Address::parse(admin).map_err(|why| Failure::new(Exit::Error, why))?;
+    let remote = Remote::new(Server::Admin, address, &credentials, None)?;
+    // The nodes work without the admin server, so its failure only ends the wait.
+    while let Ok(known) = query(&remote, remote.get("/v1/nodes"), "nodes").await {
+        let is_alive = |node: &&Value| {
+            list(&known, "nodes").iter().any(|it| it["peer"] == node["peer"] && it["state"] == "alive")
+        };
+        let Some(missing) = nodes.iter().find(|node| !is_alive(node)) else { break };
+        if Instant::now() >= deadline {
+            let text = format!("{} is ready, but the admin server does not list it", cell(&missing["name"]));
+            return Err(Failure::new(Exit::Error, text));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 /// Consumes a pending request and returns the number of nodes to add.
 pub(super) fn requested(dir: &ClusterDir) -> Option<u16> {
     take(dir, REQUEST)?.as_u64()?.try_into().ok()
 }
 
-/// Replies to a request with the nodes that were started.
-pub(super) fn reply(dir: &ClusterDir, started: Result<&[Member], Failure>) -> std::io::Result<()> {
+/// Replies to a request with the nodes that were started, and the admin server's URL.
+pub(super) fn reply(dir: &ClusterDir, admin: Option<String>, started: Result<&[Member], Failure>) -> std::io::Result<()> {
     let shown = |node: &Member| json!({ "name": node.name, "http": node.url(), "port": node.port, "peer": node.peer });
     let reply = match started {
-        Ok(nodes) => json!({ "nodes": nodes.iter().map(shown).collect::<Vec<_>>() }),
+        Ok(nodes) => json!({ "nodes": nodes.iter().map(shown).collect::<Vec<_>>(), "admin": admin }),
         Err(failure) => json!({ "error": failure.text }),
     };
     put(dir, REPLY, &reply)

@@ -27,10 +27,10 @@ pub(super) fn prepare(data: &ClusterDir) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the credentials of the user `app`.
-pub(super) fn credentials(data: &ClusterDir) -> ServerCredentials {
+/// Returns the credentials of a user of the initial auth file.
+pub(super) fn credentials(data: &ClusterDir, user: &str) -> ServerCredentials {
     let dir = security_dir(data);
-    let token = std::fs::read_to_string(dir.join("app.token")).ok().map(|token| token.trim().to_owned());
+    let token = std::fs::read_to_string(dir.join(format!("{user}.token"))).ok().map(|token| token.trim().to_owned());
     ServerCredentials { token, authority: Some(dir.join(issue::AUTHORITY)), ..ServerCredentials::default() }
 }
 

@@ -154,7 +154,7 @@ const ALL: &[(&str, &str, &str, &str)] = &[
     (
         "dead_node",
         "The node's groups tolerate one failure fewer.",
-        "Restart the node. If it is permanently lost, replace its replicas now:",
+        "Restart the node. Otherwise spare nodes take over its replicas automatically. If it is lost, start that now:",
         "scatterctl remove-node {node}",
     ),
     (

@@ -155,8 +155,11 @@ pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<
     let authority = given.authority.map(std::path::absolute).transpose()?;
     let server_credentials = ServerCredentials { token: Some(token), authority, identity: None, source: None };
     let (mut logins, mut accepted, mut first_error) = (Logins::read()?, serde_json::Map::new(), None);
+    let mut servers = Vec::new();
     for server in connections.named_servers() {
-        let address = connections.address(server)?;
+        servers.extend(connections.addresses(server)?.into_iter().map(|address| (server, address)));
+    }
+    for (server, address) in servers {
         match Remote::new(server, address.clone(), &server_credentials, None)?.current_user().await {
             Ok(user) => {
                 print_stderr(&format!("{}: {}", address.shown, describe(&user)));

@@ -18,14 +18,38 @@ const CREDENTIAL_SOURCES: [&[&str]; 4] = [
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
 
+const ENCRYPTION: &str = "AWS_SERVER_SIDE_ENCRYPTION";
+const KMS_KEY: &str = "AWS_SSE_KMS_KEY_ID";
+
 type Variables = BTreeMap<String, String>;
 
 pub(in crate::backup) fn connect(bucket: &str) -> Result<Client, Failure> {
-    let variables: Variables = std::env::vars_os()
+    let mut variables: Variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_str()?.trim().to_owned())))
         .filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
         .collect();
-    build(bucket, &variables).map_err(|why| Failure::new(Exit::Usage, format!("cannot use S3: {why}")))
+    let unusable = |why: String| Failure::new(Exit::Usage, format!("cannot use S3: {why}"));
+    complete_encryption(&mut variables).map_err(unusable)?;
+    build(bucket, &variables).map_err(|why| unusable(why.to_string()))
+}
+
+/// Makes sure that a key is never ignored. `object_store` sends no encryption header unless the method is set too.
+fn complete_encryption(variables: &mut Variables) -> Result<(), String> {
+    let method = variables.get(ENCRYPTION).cloned();
+    if variables.contains_key("AWS_SSE_CUSTOMER_KEY_BASE64") && method.as_deref() != Some("sse-c") {
+        return Err(format!("AWS_SSE_CUSTOMER_KEY_BASE64 needs {ENCRYPTION}=sse-c"));
+    }
+    let has_key = variables.contains_key(KMS_KEY);
+    match method.as_deref() {
+        None if has_key => drop(variables.insert(ENCRYPTION.to_owned(), "aws:kms".to_owned())),
+        None | Some("aws:kms" | "aws:kms:dsse") => {}
+        Some("AES256" | "sse-c") if has_key => {
+            return Err(format!("{KMS_KEY} needs {ENCRYPTION}=aws:kms or aws:kms:dsse"));
+        }
+        Some("AES256" | "sse-c") => {}
+        Some(_) => return Err(format!("{ENCRYPTION} must be AES256, aws:kms, aws:kms:dsse or sse-c")),
+    }
+    Ok(())
 }
 
 fn build(bucket: &str, variables: &Variables) -> Result<Client, Box<dyn std::error::Error>> {
