@@ -6,6 +6,7 @@ use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY, Release
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
+use scatter_service::security::ServerReport;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,6 +28,8 @@ pub(crate) struct Health {
     broken_links: Vec<serde_json::Value>,
     /// The admin server's seeds, if none of them is a running node.
     lost_seeds: Vec<String>,
+    /// The auth file of each server that reports it, including the gateways.
+    auth_files: Vec<serde_json::Value>,
     /// The nodes, sorted by ID.
     nodes: Vec<Node>,
 }
@@ -119,8 +122,14 @@ impl Health {
             lost_seeds: client.lost_seeds().to_vec(),
             last_backup,
             last_restore_point: newest_point.filter(|point| point.due_ms.is_some()),
+            auth_files: Vec::new(),
             nodes,
         }
+    }
+
+    pub(crate) fn with_auth_files(self, reports: &[ServerReport]) -> Self {
+        let file = |it: &ServerReport| serde_json::json!({ "server": it.server, "sha256": it.auth_file, "age_ms": it.auth_file_age_ms });
+        Self { auth_files: reports.iter().map(file).collect(), ..self }
     }
 }
 

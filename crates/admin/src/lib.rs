@@ -14,6 +14,8 @@ mod node_status;
 mod openapi;
 mod operations;
 mod page;
+mod quota_poll;
+mod reports;
 mod request;
 mod response;
 mod routes;
@@ -21,6 +23,7 @@ mod settings;
 mod shortfalls;
 mod state;
 mod status_poll;
+mod teams;
 
 pub use cluster_view::ClusterView;
 pub use cluster_view::json::{NODE_STATES, PROBLEM_KINDS};

@@ -56,6 +56,34 @@ pub struct ReplicaLoad {
     hot_spot: Option<HotSpot>,
     #[serde(default, deserialize_with = "or_unknown")]
     pub(crate) idempotency_records: Option<u64>,
+    #[serde(default, deserialize_with = "or_unknown")]
+    session_permille: Option<u64>,
+    #[serde(default, deserialize_with = "or_unknown")]
+    copy: Option<CopyProgress>,
+    /// Never serialized with the replica, because the keys depend on the user's permissions.
+    #[serde(default, deserialize_with = "or_unknown", skip_serializing)]
+    pub(crate) hot: Option<Hot>,
+}
+
+/// The progress of a replica that receives a copy of its group's data.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct CopyProgress {
+    copied_bytes: u64,
+    total_bytes: u64,
+}
+
+/// The hottest partitions and keys of a busy group.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Hot {
+    partitions: Vec<HotName>,
+    pub(crate) keys: Vec<HotName>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct HotName {
+    pub(crate) name: String,
+    read_permille: u32,
+    write_permille: u32,
 }
 
 /// A key or partition that receives most of a group's operations.
@@ -134,6 +162,15 @@ pub(crate) fn nodes_schema() -> Value {
     let replica = json!({ "type": "object", "properties": {
         "load_permille": number("The replica's share of the node's load, follower work included. Null if unknown."),
         "idempotency_records": number("The number of the replica's idempotency records. Null if unknown."),
+        "session_permille": number("The use of the group's limits on sessions. Null if unknown."),
+        "copy": {
+            "type": ["object", "null"],
+            "description": "Set while the node receives a copy of the group's data.",
+            "properties": {
+                "copied_bytes": number("The received bytes of keys and values."),
+                "total_bytes": number("The group's size, which can be an estimate."),
+            },
+        },
         "hot_spot": {
             "type": ["object", "null"],
             "description": "Set on the leader if one key or partition receives most of the group's operations.",

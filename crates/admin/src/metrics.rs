@@ -39,7 +39,7 @@ impl Totals {
     }
 }
 
-/// Registers the metrics and starts the background poll. All values are zero until the first poll completes.
+/// Registers the metrics and starts the background polls. All values are zero until the first poll completes.
 pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Result<()> {
     let last = Arc::new(Mutex::new(Totals::default()));
     let shown = Arc::clone(&last);
@@ -47,6 +47,7 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
     SamplingCollector::register(registry, readings(), move || {
         shown.lock().unwrap_or_else(PoisonError::into_inner).clone()
     })?;
+    crate::teams::register(Arc::clone(&admin), registry)?;
     tokio::spawn(async move {
         let poll = async {
             let mut shortfalls = Shortfalls::default();
@@ -59,6 +60,7 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
         };
         tokio::select! {
             () = poll => {}
+            () = crate::quota_poll::run(Arc::clone(&admin)) => {}
             () = admin.shutdown.requested() => {}
         }
     });

@@ -61,10 +61,12 @@ pub(crate) fn paths() -> Value {
         "/v1/ring": query("All groups in ring order, and the detected problems.", json!([]), &[]),
         "/v1/nodes": all_nodes,
         "/v1/health": query("Each node's version, disk space and clock offset, and the last backup.", json!([]), &[]),
+        "/v1/teams": query("The usage, quota, requests and refusals of each team.", json!([]), &[]),
+        "/v1/partitions": query("The largest and the fastest-growing partitions.", json!([]), &["503"]),
         "/v1/lookup": query("The position and owner of a key.", json!([key]), &[]),
         "/v1/keys": scatter_api::scan_path(),
         "/v1/watch": scatter_api::watch_path(),
-        "/v1/groups/{id}": query("One group with its replicas.", json!([id]), &["404"]),
+        "/v1/groups/{id}": query("One group with its replicas, and its hottest partitions and keys.", json!([id]), &["404"]),
         "/v1/groups/{id}/check": operation("Starts a comparison of the group's replicas.", json!({
             "type": "object", "additionalProperties": false,
         })),

@@ -5,7 +5,7 @@ use crate::operations::{membership, node, recover, replica_check, reshape};
 use crate::request::{group_id, parameters};
 use crate::response::{json_response, malformed, unknown_group};
 use crate::state::Admin;
-use crate::{events, page};
+use crate::{events, page, teams};
 use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
 use axum::response::Response;
@@ -26,6 +26,8 @@ pub fn routes(admin: Arc<Admin>) -> Routes {
         .route("/v1/ring", Permission::Status, get(ring))
         .route("/v1/nodes", Permission::Status, get(nodes))
         .route("/v1/health", Permission::Status, get(health))
+        .route("/v1/teams", Permission::Status, get(teams::teams))
+        .route("/v1/partitions", Permission::Status, get(teams::partitions))
         .route("/v1/lookup", Permission::Status, get(lookup))
         // These two routes are `Public` because their handlers check that the user may read the requested keys.
         .route("/v1/keys", Permission::Public, get(keys))
@@ -106,12 +108,20 @@ async fn lookup(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> R
 async fn group(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
+    Extension(caller): Extension<Caller>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     parameters(query.as_deref(), &[])?;
     let group = group_id(&id)?;
     let detail = admin.view().await.group_detail(group).ok_or_else(|| unknown_group(group))?;
-    Ok(json_response(&detail))
+    let leader = detail.replicas.iter().find(|replica| detail.group.leader.as_ref() == Some(&replica.node));
+    let mut hot = leader.and_then(|replica| replica.load.hot.clone());
+    if let Some(hot) = &mut hot {
+        hot.keys.retain(|key| caller.may(Permission::Read(key.name.as_bytes())));
+    }
+    let mut document = json!(detail);
+    document["hot"] = json!(hot);
+    Ok(json_response(&document))
 }
 
 async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
@@ -121,7 +131,8 @@ async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> R
         return Ok(json_response(health));
     }
     let nodes: Vec<NodeId> = admin.view().await.reachable().collect();
-    let health = Health::poll(&admin.client, nodes, admin.poll_timeout).await;
+    let (health, reports) = tokio::join!(Health::poll(&admin.client, nodes, admin.poll_timeout), admin.reports());
+    let health = health.with_auth_files(&reports);
     let (_, health) = last.insert((Instant::now(), health));
     Ok(json_response(health))
 }

@@ -5,6 +5,8 @@ use crate::event_feed::Feed;
 use crate::health::Health;
 use crate::history::{Decision, History, now_ms};
 use crate::node_status::{NodeStatus, POLL_CONCURRENCY};
+use crate::quota_poll::Meters;
+use crate::reports::Collected;
 use crate::response::retryable_conflict;
 use crate::settings::AdminProgramSettings;
 use crate::status_poll::{Statuses, to_cluster_problem};
@@ -54,7 +56,10 @@ pub struct Admin {
     pub(crate) cache_ttl: Duration,
     /// The cached health report and the time when it was built.
     pub(crate) health: Mutex<Option<(Instant, Health)>>,
-    guard: SecurityContext,
+    pub(crate) guard: SecurityContext,
+    /// The cached reports of all servers.
+    pub(crate) reports: Mutex<Option<Collected>>,
+    meters: std::sync::Mutex<Meters>,
     statuses: Mutex<Statuses>,
     pub(crate) operation_timeout: Duration,
     history: std::sync::Mutex<History>,
@@ -114,6 +119,8 @@ impl Admin {
             drain_lock: Mutex::default(),
             health: Mutex::default(),
             guard,
+            reports: Mutex::default(),
+            meters: std::sync::Mutex::default(),
             statuses: Mutex::default(),
             policies_polled_at: Mutex::default(),
             last: Mutex::default(),
@@ -123,6 +130,11 @@ impl Admin {
     /// Locks the history. Lock poisoning is ignored, because a panic cannot leave the history inconsistent.
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the meters of the quotas.
+    pub(crate) fn meters(&self) -> MutexGuard<'_, Meters> {
+        self.meters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the event feed.
@@ -148,6 +160,12 @@ impl Admin {
 
     pub(crate) async fn view(&self) -> Arc<ClusterView> {
         self.poll().await.view
+    }
+
+    /// Returns the view of the last poll, whatever its age. The background poll renews it every few seconds.
+    pub(crate) async fn last_view(&self) -> Arc<ClusterView> {
+        let last = self.last.lock().await.clone();
+        if let Some(poll) = last { poll.view } else { self.view().await }
     }
 
     /// Returns a new view that is incomplete unless the query of every node has ended. An ordinary poll does not wait

@@ -72,7 +72,7 @@ impl Policy {
         if self.entries.is_empty() { Err(FileError::new(setting, path, problem)) } else { Ok(()) }
     }
 
-    fn parse(text: &str) -> Result<Self, ParseError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ParseError> {
         let raw: AuthFile = toml::from_str(text)
             .map_err(|error| (error.span().map_or(0, |span| span.start), redact_quoted(error.message())))?;
         let prefixes = Arc::new(Prefixes::parse(&raw.prefix)?);

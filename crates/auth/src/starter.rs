@@ -41,9 +41,14 @@ pub fn create(directory: &Path, days: u64) -> Result<(), FileError> {
     let mut text = ROLES.to_owned();
     for (name, roles) in USERS {
         let (token, line) = token::generate(days);
-        write(&directory.join(format!("{name}.token")), &format!("{token}\n"), true)?;
-        write(&directory.join(format!("{name}.header")), &format!("Authorization: Bearer {token}\n"), true)?;
+        write_token(directory, name, &token)?;
         text.push_str(&format!("\n[who.{name}]\nroles = [{roles}]\ntokens = [\"{line}\"]\n"));
     }
     write(&path, &text, false)
+}
+
+/// Writes `NAME.token` and `NAME.header`.
+pub(crate) fn write_token(directory: &Path, name: &str, token: &str) -> Result<(), FileError> {
+    write(&directory.join(format!("{name}.token")), &format!("{token}\n"), true)?;
+    write(&directory.join(format!("{name}.header")), &format!("Authorization: Bearer {token}\n"), true)
 }

@@ -16,8 +16,8 @@ const MAX_SLASHES: usize = 32;
 const MAX_NAME_BYTES: usize = 256;
 
 /// The prefixes under which the Consul port stores its keys and its sessions.
-const CONSUL_KEYS: &str = "consul/";
-const CONSUL_SESSIONS: &str = "consul-sessions/";
+pub(crate) const CONSUL_KEYS: &str = "consul/";
+pub(crate) const CONSUL_SESSIONS: &str = "consul-sessions/";
 
 /// A prefix with one placeholder.
 #[derive(Clone, PartialEq, Eq, Debug)]

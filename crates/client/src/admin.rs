@@ -149,6 +149,28 @@ impl Client {
         self.send_to_node(node, AdminRequest::GroupStatus { group }, Some(timeout)).await
     }
 
+    /// The maximum size of the report in [`Client::leave_report`].
+    #[doc(hidden)]
+    pub const MAX_REPORT_BYTES: usize = scatter_wire::MAX_REPORT_BYTES;
+
+    /// Leaves a gateway's report with a node. This method is not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn leave_report(
+        &self,
+        node: NodeId,
+        gateway: String,
+        report: String,
+        timeout: Duration,
+    ) -> Result<(), AdminError> {
+        self.send_to_node(node, AdminRequest::LeaveReport { gateway, report }, Some(timeout)).await.map(drop)
+    }
+
+    /// Returns the reports that a node has, one in each line. This method is not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn reports(&self, node: NodeId, timeout: Duration) -> Result<String, AdminError> {
+        self.send_to_node(node, AdminRequest::Reports, Some(timeout)).await
+    }
+
     /// Starts or cancels draining a node. Returns the node's JSON reply without waiting for the drain to finish.
     pub async fn drain(&self, node: NodeId, on: bool, timeout: Option<Duration>) -> Result<String, AdminError> {
         self.send_to_node(node, AdminRequest::Drain { on }, timeout).await
@@ -224,6 +246,10 @@ impl Client {
             let mut body = ClientBody::Administer { request };
             if has_fallback && !connection.supports(&body) {
                 body = ClientBody::Administer { request: AdminRequest::Status };
+            }
+            if !connection.supports(&body) {
+                let reason = Reason::Unavailable(format!("node {node} runs a release without this request"));
+                return Err(AdminError::Refused { reason });
             }
             match connection.request(body, u32::MAX, NO_FORWARDING).await {
                 Ok(ReplyBody::Administered { json }) => Ok(json),

@@ -245,6 +245,8 @@ impl AdminWork {
             | AdminRequest::TakeOver { dry_run, .. } => *dry_run,
             AdminRequest::Status
             | AdminRequest::GroupStatus { .. }
+            | AdminRequest::LeaveReport { .. }
+            | AdminRequest::Reports
             | AdminRequest::Drain { .. }
             | AdminRequest::DrainUntilRestart
             | AdminRequest::Recover { .. }

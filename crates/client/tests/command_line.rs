@@ -6,6 +6,7 @@ mod coordination;
 mod credentials;
 mod import;
 mod lock;
+mod teams;
 mod txn;
 mod unix;
 

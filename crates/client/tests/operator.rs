@@ -31,6 +31,8 @@ struct Cluster {
     health: Option<Value>,
     /// The reply to `/version`, for tests that use the mock as a gateway.
     version: Value,
+    /// The replies to further GET requests, by path.
+    documents: BTreeMap<&'static str, Value>,
     /// The load fields to add to each node's entry in `/v1/nodes`, by node ID.
     loads: BTreeMap<&'static str, Value>,
     /// The error message for each path whose admin operation is rejected.
@@ -78,6 +80,7 @@ async fn answer(State(admin): State<Admin>, request: axum::extract::Request) -> 
     let mut cluster = admin.cluster.lock();
     let (status, kind, document) = match (head.method.as_str(), head.uri.path()) {
         ("POST", path) => cluster.operation(path, head.uri.query() == Some("dry_run=true"), &body),
+        ("GET", path) if cluster.documents.contains_key(path) => (200, "json", cluster.documents[path].clone()),
         ("GET", "/version") => (200, "json", cluster.version.clone()),
         ("GET", "/v1/nodes") => (200, "json", cluster.poll_nodes()),
         ("GET", "/v1/ring") => {
@@ -512,4 +515,71 @@ async fn dev_add_requires_running_cluster() {
     let run = scatterctl(&["dev", "--add", "3", "--data", &dir]).await;
     assert_eq!(run.status.code(), Some(6), "{run:?}");
     assert!(text(&run.stderr).contains("no cluster runs on"), "{run:?}");
+}
+
+#[tokio::test]
+async fn doctor_names_who_fills_the_disks_and_drains_only_towards_room() {
+    let admin = Admin::start(&FOUR).await;
+    let row = |name: &str, bytes: u64, rate: i64| json!({ "partition": name, "bytes": bytes, "bytes_per_second": rate });
+    let partitions = json!({ "partitions": [row("old", 900, 0), row("search", 500, 7)] });
+    admin.cluster.lock().documents.insert("/v1/partitions", partitions);
+    assert!(!text(&admin.run(&["doctor"]).await.stdout).contains("search"));
+    for (free, advises_drain) in [(500, true), (5, false)] {
+        let last = json!({ "id": "2", "disk": { "bytes": 1000, "available_bytes": free } });
+        admin.cluster.lock().health = Some(json!([{ "id": "1", "disk_full": true }, last]));
+        let report = text(&admin.run(&["doctor"]).await.stdout);
+        let ranks = "The largest prefixes: old/ (900 B), search/ (500 B).\nThe fastest-growing prefixes: search/ (+7 B/s).";
+        assert!(report.contains(ranks) && report.contains("drain") == advises_drain, "{report}");
+        assert!(text(&admin.run(&["doctor", "-o", "json"]).await.stdout).contains("\"disk_full\""));
+    }
+}
+
+#[tokio::test]
+async fn doctor_warns_of_full_quotas_and_succeeds() {
+    let admin = Admin::start(&FOUR).await;
+    let team = |name: &str, keys: u64| json!({ "team": name, "keys": keys, "used_permille": keys, "limit": { "keys": 1000 } });
+    let teams = json!({ "teams": [team("a/", 1000), team("b/", 800), team("c/", 799)] });
+    admin.cluster.lock().documents.insert("/v1/teams", teams);
+    let (code, kinds, message) = admin.notes().await;
+    assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "quota_exceeded quota_near"), "{message}");
+    assert!(message.contains("b/ uses 80 % of its quota: 800 of 1000 keys") && !message.contains("c/"), "{message}");
+}
+
+#[tokio::test]
+async fn doctor_names_the_user_who_leaks_sessions_if_it_may_see_them() {
+    let admin = Admin::start(&FOUR).await;
+    let sessions = |user: &str, bindings: u64| vec![json!({ "user": user, "bindings": bindings }); 1000];
+    let page = json!({ "sessions": ([sessions("leaky", 0), sessions("busy", 1)].concat()) });
+    admin.cluster.lock().documents.insert("/v1/sessions", page);
+    for (permille, may_see, code, kinds) in [
+        (74, true, 0, &[][..]),
+        (75, true, 0, &["leaking_sessions"]),
+        (75, false, 0, &["many_sessions"]),
+        (400, true, 1, &["session_limit", "leaking_sessions"]),
+    ] {
+        let replicas = json!({ "replicas": [{ "group": "abc", "session_permille": permille }] });
+        admin.cluster.lock().loads.extend([("1", replicas.clone()), ("2", replicas)]);
+        admin.cluster.lock().documents.insert("/v1/auth", json!({ "sessions": may_see }));
+        let run = admin.run(&["doctor", "-o", "json", "--gateway", &admin.url]).await;
+        let report: Value = serde_json::from_slice(&run.stdout).expect("JSON");
+        let all = ["findings", "notes"].into_iter().filter_map(|part| report[part].as_array()).flatten();
+        assert_eq!(Vec::from_iter(all.map(|it| it["kind"].as_str().expect("a kind"))), kinds);
+        assert_eq!(run.status.code(), Some(code));
+        assert_eq!(text(&run.stdout).contains("user leaky"), kinds.contains(&"leaking_sessions"));
+        assert!(!text(&run.stdout).contains("busy"));
+    }
+}
+
+#[tokio::test]
+async fn doctor_compares_the_auth_file_of_each_given_gateway() {
+    let (admin, stale) = (Admin::start(&FOUR).await, Admin::start(&FOUR).await);
+    let files = json!([{ "server": "node 1", "sha256": "new", "age_ms": 3_600_000 }]);
+    admin.cluster.lock().documents.insert("/v1/health", json!({ "nodes": [], "auth_files": files }));
+    for (gateway, hash) in [(&admin, "new"), (&stale, "old")] {
+        let file = json!({ "sha256": hash, "since": "2020-01-01T00:00:00Z" });
+        gateway.cluster.lock().documents.insert("/v1/auth", json!({ "file": file }));
+    }
+    assert_eq!(admin.run(&["doctor", "--gateway", &admin.url]).await.status.code(), Some(0));
+    let run = admin.run(&["doctor", "--gateway", &format!("{},{}", admin.url, stale.url)]).await;
+    assert!(run.status.code() == Some(1) && text(&run.stdout).contains(&format!("ago: {}.", stale.url)), "{run:?}");
 }

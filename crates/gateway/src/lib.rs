@@ -3,6 +3,7 @@
 
 mod backend;
 mod metrics;
+mod report;
 mod request_client;
 mod settings;
 
@@ -49,6 +50,16 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
         document,
         process.shutdown.clone(),
     );
+    if guard.auth().file().is_some() {
+        let reports = report::keep_reporting(client.clone(), guard.clone(), settings.http.listen.clone());
+        let shutdown = process.shutdown.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = reports => {}
+                () = shutdown.requested() => {}
+            }
+        });
+    }
     let api = Arc::new(Api::new(ClientBackend::new(client), &settings.api, &settings.http, api_metrics, site));
     consul.open(api.clone());
     scatter_service::notify::ready();

@@ -8,6 +8,7 @@ mod admin;
 mod cuts;
 mod drain_marker;
 mod pages;
+mod gateway_reports;
 mod partitions;
 mod reads;
 mod reports;
@@ -31,6 +32,7 @@ use crate::transport::{ClientService, IncomingRequest};
 use bytes::Bytes;
 use drain_marker::DrainMarker;
 use pages::PageReaders;
+use gateway_reports::GatewayReports;
 use partitions::Censuses;
 use reports::Reports;
 use scatter_core::admission::Demand;
@@ -65,6 +67,7 @@ pub struct NodeService {
     page_readers: Arc<PageReaders>,
     reports: Arc<Reports>,
     censuses: Arc<Censuses>,
+    gateway_reports: Arc<parking_lot::Mutex<GatewayReports>>,
     usage_limits: Arc<UsageLimits>,
     /// See [`transactions::MAX_PART_READS`].
     part_reads: Arc<Semaphore>,
@@ -111,6 +114,7 @@ impl NodeService {
             midpoint_searches,
             page_readers,
             reports: Arc::new(Reports::start()?),
+            gateway_reports: Arc::default(),
             censuses: Arc::new(Censuses::start()?),
             usage_limits: Arc::new(UsageLimits::new()),
             part_reads: Arc::new(Semaphore::new(transactions::MAX_PART_READS)),

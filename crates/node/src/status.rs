@@ -198,6 +198,7 @@ fn replica_properties() -> Value {
         json!({ "type": "array", "items": items, "maxItems": MAX_HOT, "description": text })
     };
     json!({
+        "session_permille": share("The use of the group's limits on sessions, in thousandths."),
         "hot": {
             "type": ["object", "null"],
             "description": "Set if the node leads the group, and the group is busy.",
@@ -284,6 +285,7 @@ pub fn status(
                 "load_permille": stats.map(|stats| stats.load_permille.load(Ordering::Relaxed)),
                 "hot_spot": replica.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),
                 "hot": hot,
+                "session_permille": stats.map(|stats| stats.session_permille.load(Ordering::Relaxed)),
                 "copy": copy,
                 "pending": replica.as_ref().and_then(|replica| replica.pending.as_ref()).map(pending),
             })

@@ -24,6 +24,7 @@
 //! | 1, since f889bf5 | all messages not listed below |
 //! | 2, since d1cb03c | `ClientBody::Traced` and `ReplyBody::Timed`, for request tracing ([`trace`]) |
 //! | 3, since d1cb03c | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
+//! | 11 | `AdminRequest::LeaveReport` and `Reports` |
 //! | 4, since b409e51 | `ClientBody::MemberRead` and `MemberScan`; the hot and member variants of [`ReadSource`] |
 //! | 5, since bf853e8 | `ClientBody::Txn` and `ReplyBody::Txn`, for transactions |
 //! | 6, since edf31ea | `ClientBody::Cut` and `CutPage`, `ReplyBody::Cut` and `NoView`, for cuts |
@@ -69,6 +70,6 @@ pub use reply::{
     ClientReply, Description, Epoch, FORBIDDEN, NodeInfo, NodeState, PendingInfo, ReadPath, ReadSource, Refusal,
     ReplicaInfo, ReplicaRole, ReplyBody,
 };
-pub use request::{AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, NewMember};
+pub use request::{MAX_REPORT_BYTES, AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, NewMember};
 pub use scatter_protocol::ops::Side;
 pub use trace::{SpanContext, Timed, Times, Trace, TraceId, Traced};

@@ -249,6 +249,7 @@ impl ClientBody {
     pub fn since(&self) -> u16 {
         match self {
             Self::Administer { request: AdminRequest::GroupStatus { .. } } => 10,
+            Self::Administer { request: AdminRequest::LeaveReport { .. } | AdminRequest::Reports } => 11,
             Self::Read { .. } | Self::Write { .. } | Self::Describe | Self::Administer { .. } | Self::Locate { .. } => {
                 1
             }
@@ -455,7 +456,19 @@ pub enum AdminRequest {
         /// The group of that replica.
         group: GroupId,
     },
+    /// Leaves a gateway's report with the node for a few seconds. Requires wire version 11.
+    LeaveReport {
+        /// The gateway's name. The report replaces an earlier one under this name.
+        gateway: String,
+        /// One line of JSON, with at most [`MAX_REPORT_BYTES`].
+        report: String,
+    },
+    /// Returns the reports that gateways have left and the node's own, one in each line. Requires wire version 11.
+    Reports,
 }
+
+/// The maximum size of a server's report.
+pub const MAX_REPORT_BYTES: usize = 64 << 10;
 
 codec_enum!(AdminRequest {
     1 => Status,
@@ -470,4 +483,6 @@ codec_enum!(AdminRequest {
     10 => RecoverBeside { group, order },
     11 => MergeWith { group, from, range_version, loser, loser_version },
     12 => GroupStatus { group },
+    13 => LeaveReport { gateway, report },
+    14 => Reports,
 });

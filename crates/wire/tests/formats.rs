@@ -142,6 +142,8 @@ fn admin() -> impl Strategy<Value = AdminRequest> {
     let new_member = (node(), ".{0,20}").prop_map(|(node, address)| NewMember { node, address });
     prop_oneof![
         Just(AdminRequest::Status),
+        Just(AdminRequest::Reports),
+        any::<(String, String)>().prop_map(|(gateway, report)| AdminRequest::LeaveReport { gateway, report }),
         any::<u64>().prop_map(|group| AdminRequest::GroupStatus { group: GroupId(group) }),
         any::<bool>().prop_map(|on| AdminRequest::Drain { on }),
         Just(AdminRequest::DrainUntilRestart),

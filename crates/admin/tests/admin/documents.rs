@@ -45,6 +45,7 @@ async fn openapi_lists_the_served_paths() {
         "/v1/ring",
         "/v1/nodes",
         "/v1/health",
+        "/v1/teams",
         "/v1/lookup",
         "/v1/watch",
         "/v1/groups/{id}",

@@ -181,7 +181,9 @@ fn saturated() -> Value {
 async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem() {
     let admin = Admin::start().await;
     let hot_spot = json!({ "kind": "key", "share_permille": 950 });
-    let replicas = json!([{ "group": GROUP, "load_permille": 410, "hot_spot": hot_spot }]);
+    let name = json!([{ "name": "a/b", "read_permille": 0, "write_permille": 950 }]);
+    let (hot, copy) = (json!({ "partitions": [], "keys": name }), json!({ "copied_bytes": 1, "total_bytes": 2 }));
+    let replicas = json!([{ "group": GROUP, "load_permille": 410, "hot_spot": hot_spot, "hot": hot, "copy": copy }]);
     admin.cluster.extra_status.lock().insert(NodeId(1), format!(r#","load":{},"replicas":{replicas}"#, saturated()));
     // Node 2 runs a release that reports no load. The load of node 3 is malformed, but the rest of its status must be
     // used.
@@ -190,6 +192,8 @@ async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem
     assert_eq!(nodes["nodes"][0]["load"], saturated());
     let replica = &nodes["nodes"][0]["replicas"][0];
     assert_eq!((&replica["load_permille"], &replica["hot_spot"]), (&json!(410), &hot_spot));
+    assert_eq!((&replica["copy"], replica.get("hot")), (&copy, None));
+    assert_eq!(admin.get(&format!("/v1/groups/{GROUP}")).await.1["hot"], hot);
     for unknown in [&nodes["nodes"][1], &nodes["nodes"][2]] {
         assert_eq!(unknown.get("load"), Some(&Value::Null));
         assert_eq!(unknown["replicas"][0].get("load_permille"), Some(&Value::Null));

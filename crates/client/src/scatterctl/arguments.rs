@@ -52,8 +52,10 @@ pub(crate) enum Command {
     Txn(Txn),
     /// Lists keys
     Scan(Scan),
-    /// Shows the number and size of keys by prefix
+    /// Shows the number and size of keys by prefix, by listing them
     Du(crate::keys::Du),
+    /// Shows the usage and quota of each team, and the largest partitions
+    Usage(crate::usage::Usage),
     /// Prints the changes of a key or of many keys as they happen, and resumes after a lost connection
     Watch(Watch),
     /// Runs a command while holding a lock, and ends the command if the lock is lost
@@ -61,6 +63,8 @@ pub(crate) enum Command {
     Lock(Lock),
     /// Lists, creates, renews and ends sessions, whose keys are deleted when they end
     Sessions {
+        #[command(flatten)]
+        list: crate::sessions::List,
         #[command(subcommand)]
         command: Option<SessionsCommand>,
     },
@@ -114,7 +118,7 @@ pub(crate) enum Command {
     Login,
     /// Deletes all saved tokens
     Logout,
-    /// Creates tokens, and validates and explains the auth file
+    /// Creates tokens and teams, and validates and explains the auth file
     #[command(subcommand)]
     Auth(AuthCommand),
     /// Creates, signs, revokes and shows certificates
@@ -666,6 +670,12 @@ mod tests {
             "scatterctl scan --start a/1 --end a/5 --limit 3 --consistency any",
             "scatterctl export a/ --file x --resume",
             "scatterctl import x --create --resume",
+            "scatterctl usage",
+            "scatterctl usage search/ -o json",
+            "scatterctl sessions --all",
+            "scatterctl sessions --gateway h:1 list --user a --summary",
+            "scatterctl sessions end --user a --unbound --yes",
+            "scatterctl auth add-team a --bytes 10GiB --keys 5 --bytes-per-second 1MB",
             "scatterctl ring --check",
             "scatterctl groups",
             "scatterctl groups abc",
@@ -722,6 +732,10 @@ mod tests {
             "scatterctl lock a --ttl 1s -- true",
             "scatterctl lock a --wait 1s --no-wait -- true",
             "scatterctl sessions end ../kv/a",
+            "scatterctl sessions end",
+            "scatterctl sessions end --user=",
+            "scatterctl sessions end 00000000000000000000000000000000 --unbound",
+            "scatterctl auth add-team a --bytes 10G",
             "scatterctl export --resume",
             "scatterctl import --resume",
             "scatterctl members abc",

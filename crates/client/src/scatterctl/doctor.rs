@@ -1,6 +1,7 @@
 //! `scatterctl doctor`: diagnoses cluster problems and suggests fixes.
 
 mod advice;
+mod auth_files;
 mod degraded;
 mod disk_copies;
 mod domains;
@@ -16,6 +17,8 @@ mod replicas;
 mod restore_points;
 mod ring_size;
 mod seeds;
+mod sessions;
+mod teams;
 mod timeouts;
 mod write_floor;
 
@@ -50,11 +53,15 @@ const STARTUP_GRACE_MS: u64 = 60_000;
 const STARTUP_KINDS: [&str; 7] =
     ["no_ring", "gap", "no_majority", "dead_node", "unreachable", "under_replicated", "silent_seed"];
 
+/// The kinds of problem that a lack of disk space causes.
+const DISK_KINDS: [&str; 2] = ["disk_full", "disk_low"];
+
 /// The kind of note for a group that cannot lose a voter.
 const FRAGILE_KIND: &str = "no_fault_tolerance";
 
 /// The kinds of note that change the verdict, though not the exit code.
 const WARNING_KINDS: &[&str] = &[
+    auth_files::KIND,
     degraded::KIND,
     domains::HOST_KIND,
     domains::ZONE_KIND,
@@ -70,6 +77,9 @@ const WARNING_KINDS: &[&str] = &[
     replicas::OVERDUE_KIND,
     restore_points::KIND,
     seeds::KIND,
+    sessions::LEAK_KIND,
+    teams::FULL_KIND,
+    teams::NEAR_KIND,
     FRAGILE_KIND,
 ];
 
@@ -81,6 +91,8 @@ struct Finding {
     nodes: Vec<String>,
     /// The age of the oldest problem. Set only for the kinds of problem that a starting node can cause.
     age_ms: Option<u64>,
+    /// The kind whose advice applies instead of the usual one.
+    advised_as: Option<&'static str>,
 }
 
 /// The facts about the cluster that the report shows besides the findings.
@@ -113,7 +125,8 @@ impl Findings {
 
     /// Returns the findings with their advice, the most severe first.
     fn by_severity(self) -> Vec<(Advice, String, Finding)> {
-        let mut all: Vec<_> = self.0.into_iter().map(|(kind, finding)| (advice(&kind), kind, finding)).collect();
+        let advise = |(kind, finding): (String, Finding)| (advice(finding.advised_as.unwrap_or(&kind)), kind, finding);
+        let mut all: Vec<_> = self.0.into_iter().map(advise).collect();
         all.sort_by_key(|(advice, _, _)| advice.rank);
         all
     }
@@ -191,6 +204,12 @@ async fn examine(
     lifetimes::check(&ring, statuses, notes);
     write_floor::check(&ring, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
+    auth_files::check(&health, &auth_files::of_gateways(connections, &health).await, findings, notes);
+    sessions::check(connections, nodes, findings, notes).await;
+    teams::check_quotas(remote, notes).await;
+    if DISK_KINDS.iter().any(|kind| findings.0.contains_key(*kind)) {
+        teams::name_largest(remote, notes).await;
+    }
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let counts = format!(
         "{}, {}",
@@ -266,6 +285,13 @@ fn check_disks(nodes: &[Value], findings: &mut Findings) {
         if free < all / LOW_DISK_DIVISOR {
             let text = format!("the disk of node {id} has {} of {} free{records}", size(free), size(all));
             findings.add("disk_low", text, None, Some(&id));
+        }
+    }
+    // A drain needs another node with room.
+    let affected = DISK_KINDS.iter().filter_map(|kind| findings.0.get(*kind)).map(|finding| finding.nodes.len());
+    if affected.sum::<usize>() == nodes.len() {
+        for (kind, advised_as) in DISK_KINDS.into_iter().zip(["all_disks_full", "all_disks_low"]) {
+            findings.0.entry(kind.to_owned()).and_modify(|finding| finding.advised_as = Some(advised_as));
         }
     }
 }

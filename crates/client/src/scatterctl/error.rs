@@ -14,7 +14,8 @@ Exit codes:
   6  the cluster is unavailable; nothing changed, and a retry may succeed
   7  the operation conflicts with the group's state or the key's value; nothing changed
   8  authentication or authorization failed; nothing changed
-  9  the lock was lost, and the command that ran under it was ended";
+  9  the lock was lost, and the command that ran under it was ended
+ 10  a prefix has reached its storage quota; the refused write changed nothing";
 
 /// The exit code of a failed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +39,8 @@ pub(crate) enum Exit {
     Denied = 8,
     /// The lock was lost, and the command that ran under it was ended.
     LockLost = 9,
+    /// A prefix has reached its storage quota; the refused write changed nothing.
+    OverQuota = 10,
 }
 
 /// The exit code and error message of a failed command.
@@ -59,6 +62,7 @@ impl Failure {
     /// Returns true if the same request may succeed later.
     pub(crate) fn is_temporary(&self) -> bool {
         match (&self.problem, self.status) {
+            _ if self.exit == Exit::OverQuota => false,
             (Some(problem), _) if problem.retryable => true,
             (_, Some(status)) => status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS,
             (_, None) => matches!(self.exit, Exit::Unavailable | Exit::Unknown),

@@ -41,6 +41,7 @@ mod sessions;
 mod signals;
 mod trace;
 mod txn;
+mod usage;
 mod watch;
 
 use arguments::{Arguments, Command};
@@ -116,9 +117,10 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Txn(txn) => txn::txn(&connections.gateway()?, &output, txn).await,
         Command::Scan(scan) => keys::scan(&connections.gateway()?, &output, scan).await,
         Command::Du(du) => keys::du(&connections.gateway()?, &output, du).await,
+        Command::Usage(usage) => usage::usage(connections, &output, usage).await,
         Command::Watch(watch) => watch::watch(&connections.gateway()?, output, watch).await,
         Command::Lock(lock) => std::process::exit(lock::lock(&connections.gateway()?, lock).await?),
-        Command::Sessions { command } => sessions::sessions(&connections.gateway()?, &output, command).await,
+        Command::Sessions { list, command } => sessions::sessions(&connections.gateway()?, &output, list, command).await,
         Command::Export(export) => keys::export(&connections.gateway()?, &output, export).await,
         Command::Import(import) => keys::import(&connections.gateway()?, &output, import).await,
         Command::Backup(command) => backup::backup(connections, &output, command).await,

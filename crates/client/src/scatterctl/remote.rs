@@ -31,6 +31,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 const TXN_PATH: &str = "/v1/txn";
 pub(crate) const SESSIONS_PATH: &str = "/v1/sessions";
+pub(crate) const USAGE_PATH: &str = "/v1/usage";
 pub(crate) const WATCH_PATH: &str = "/v1/watch";
 const BACKUP_PATHS: [&str; 6] =
     ["/v1/cuts", "/v1/marks", "/v1/boots", "/v1/last-backup", "/v1/last-restore-point", "/v1/version-floor"];
@@ -208,9 +209,9 @@ impl Remote {
         let is_page = response.url().path().ends_with("/v1/kv") && response::is_page(status, &headers);
         let is_route = |path| response.url().path().ends_with(path) && !is_key(response.url());
         let is_txn = is_route(TXN_PATH);
-        let is_watch = is_route(WATCH_PATH);
+        let (is_watch, is_usage) = (is_route(WATCH_PATH), is_route(USAGE_PATH));
         let is_session = response.url().path().contains(SESSIONS_PATH) && !is_key(response.url());
-        let format_of = if is_txn || ["/v1/auth", "/v1/boots", "/version"].into_iter().any(is_route) {
+        let format_of = if is_txn || ["/v1/auth", "/v1/boots", "/version", USAGE_PATH].into_iter().any(is_route) {
             Server::Admin
         } else {
             self.server
@@ -236,6 +237,8 @@ impl Remote {
                 "runs a release without transactions, or "
             } else if is_backup {
                 "runs a release without backups, or "
+            } else if is_usage {
+                "runs a release without usage reports, for which `scatterctl du` works, or "
             } else if is_watch || is_session {
                 "runs a release without watches and sessions, or "
             } else {

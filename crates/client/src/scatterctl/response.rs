@@ -174,6 +174,9 @@ impl Problem {
                     format!("{text}; provide a token with `scatterctl login` or --token-file"),
                 );
             }
+            StatusCode::INSUFFICIENT_STORAGE => {
+                return Failure::new(Exit::OverQuota, format!("{text}; see `scatterctl usage`"));
+            }
             StatusCode::FORBIDDEN => Exit::Denied,
             StatusCode::NOT_FOUND => Exit::NotFound,
             StatusCode::PRECONDITION_FAILED => Exit::ConditionFailed,

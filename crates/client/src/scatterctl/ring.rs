@@ -65,6 +65,12 @@ pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) 
     let rows: Vec<Vec<String>> = list(&group, "replicas").iter().map(replica).collect();
     let head = ["replica on", "role", "ballot", "decided", "applied", "range version", "idempotency records"];
     output.table(&head, &rows)?;
+    for kind in ["partition", "key"] {
+        for hot in list(&group["hot"], &format!("{kind}s")) {
+            let [reads, writes] = ["read_permille", "write_permille"].map(|name| hot[name].as_u64().unwrap_or(0) / 10);
+            output.line(&format!("hot {kind}: {} ({reads} % of reads, {writes} % of writes)", cell(&hot["name"])))?;
+        }
+    }
     for problem in list(&group, "problems") {
         output.line(&format!("problem: {}", cell(&problem["text"])))?;
     }

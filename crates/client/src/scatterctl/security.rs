@@ -1,5 +1,6 @@
 //! Certificates, tokens and logins.
 
+mod add_team;
 mod auth;
 mod certs;
 mod token_prompt;

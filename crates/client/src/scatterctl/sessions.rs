@@ -1,31 +1,38 @@
 //! `scatterctl sessions`, and the session requests that `scatterctl lock` shares.
 
 mod keep_alive;
+mod listing;
 
 pub(crate) use keep_alive::Session;
+pub(crate) use listing::{List, Pages, Summary};
 pub(crate) use scatter_wire::platform::uptime;
 
 use crate::data::milliseconds;
 use crate::duration::duration;
-use crate::error::Failure;
+use crate::error::{Exit, Failure};
 use crate::escape;
-use crate::output::{Output, ROWS_ALIGNED, cell, print_stderr, table};
+use crate::output::{Output, cell, print_stderr};
 use crate::remote::{Remote, SESSIONS_PATH};
+use crate::response;
 use crate::server::Effect;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
+use std::ffi::{OsStr, OsString};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 const TTL_RANGE: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(24 * 3600);
 const ID_DIGITS: usize = 32;
-const COLUMNS: [&str; 4] = ["id", "ttl", "remaining", "bindings"];
+const COLUMNS: [&str; 6] = ["id", "ttl", "remaining", "bindings", "user", "name"];
+/// The number of columns in a table of the user's own sessions.
+const OWN_COLUMNS: usize = 4;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum SessionsCommand {
-    /// Lists your sessions; this is the default
-    List,
+    /// Lists your sessions, or those of other users; this is the default
+    List(List),
     /// Creates a session and prints its ID
     Create {
         /// Time after the last keep-alive at which the session ends, from 2s to 24h
@@ -42,8 +49,29 @@ pub(crate) enum SessionsCommand {
         #[arg(long)]
         once: bool,
     },
-    /// Ends a session and deletes its keys
-    End(Target),
+    /// Ends a session, or all sessions of a user, and deletes their keys
+    End(End),
+    /// Shows the session that holds a lock, and its user
+    Holder {
+        /// The lock, or another key that is bound to a session
+        key: OsString,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct End {
+    /// ID of the session
+    #[arg(value_parser = session_id, required_unless_present = "user", conflicts_with_all = ["user", "unbound"])]
+    id: Option<String>,
+    /// Ends all sessions of this user, or of '(anonymous)'; needs a role with `sessions = true`
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    user: Option<String>,
+    /// With --user, spares the sessions that have bound a key, such as the holders of locks
+    #[arg(long)]
+    unbound: bool,
+    /// Skips the confirmation prompt of --user
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(Args, Debug)]
@@ -66,19 +94,24 @@ pub(crate) fn session_ttl(text: &str) -> Result<Duration, String> {
 pub(crate) async fn sessions(
     remote: &Remote,
     output: &Output,
+    list: List,
     command: Option<SessionsCommand>,
 ) -> Result<(), Failure> {
     let document = |session: &Session| json!({ "id": session.id, "ttl_ms": session.ttl.as_millis() });
-    match command.unwrap_or(SessionsCommand::List) {
-        SessionsCommand::List => list(remote, output).await,
+    if command.is_some() && list != List::default() {
+        return Err(Failure::new(Exit::Usage, "the options of a subcommand go after its name"));
+    }
+    match command.unwrap_or(SessionsCommand::List(list)) {
+        SessionsCommand::List(options) => listing::list(remote, output, options).await,
         SessionsCommand::Create { ttl } => {
             let session = create(remote, ttl).await?;
             output.done(&document(&session), &session.id)
         }
         SessionsCommand::Show(Target { id }) => {
-            let parse = |session: Value| session["id"].is_string().then_some(session);
-            let session = fetch(remote, request(remote, Method::GET, &id), Effect::Read, parse).await?;
-            if output.is_json() { output.json(&session) } else { output.table(&COLUMNS, &[cells(&session)]) }
+            let session = explained(remote, inspect(remote, &id).await).await?;
+            let has_users = session["user"].is_string();
+            let row = cells(&session, has_users);
+            if output.is_json() { output.json(&session) } else { output.table(columns(has_users), &[row]) }
         }
         SessionsCommand::KeepAlive { target, once } => {
             let session = renew(remote, &target.id).await?;
@@ -89,10 +122,14 @@ pub(crate) async fn sessions(
             print_stderr("keeping the session alive until Ctrl-C");
             Err(session.keep_alive(remote).await)
         }
-        SessionsCommand::End(Target { id }) => {
-            end(remote, &id).await?;
+        SessionsCommand::End(End { id: Some(id), .. }) => {
+            explained(remote, end(remote, &id).await).await?;
             output.done(&json!({ "id": id, "ended": true }), "ended")
         }
+        SessionsCommand::End(End { id: None, user, unbound, yes }) => {
+            listing::end_all(remote, output, &user.unwrap_or_default(), unbound, yes).await
+        }
+        SessionsCommand::Holder { key } => holder(remote, output, &key).await,
     }
 }
 
@@ -119,47 +156,57 @@ async fn grant(remote: &Remote, request: RequestBuilder) -> Result<Session, Fail
     fetch(remote, request.header(reqwest::header::CONTENT_LENGTH, 0), Effect::Write, parse).await
 }
 
-async fn list(remote: &Remote, output: &Output) -> Result<(), Failure> {
-    let (mut sessions, mut cursor, mut has_begun) = (Vec::new(), None::<String>, false);
-    loop {
-        let request = remote.data_request(Method::GET, SESSIONS_PATH).query(&[("cursor", cursor)]);
-        let parse = |page: Value| {
-            sessions.extend_from_slice(page["sessions"].as_array()?);
-            Some(page["cursor"].as_str().map(str::to_owned))
-        };
-        cursor = fetch(remote, request, Effect::Read, parse).await?;
-        if sessions.len() >= ROWS_ALIGNED || (cursor.is_none() && !sessions.is_empty()) {
-            if !output.write_if_open(format_rows(output, &sessions, has_begun).as_bytes())? {
-                return Ok(());
+async fn inspect(remote: &Remote, id: &str) -> Result<Value, Failure> {
+    let parse = |session: Value| session["id"].is_string().then_some(session);
+    fetch(remote, request(remote, Method::GET, id), Effect::Read, parse).await
+}
+
+/// Adds a hint to the error for a missing session, because the sessions of others look absent too.
+async fn explained<T>(remote: &Remote, result: Result<T, Failure>) -> Result<T, Failure> {
+    match result {
+        Err(failure) if failure.exit == Exit::NotFound => {
+            let is_blind = |user: Value| user["mode"] != "off" && user["sessions"] != true;
+            if !remote.current_user().await.is_ok_and(is_blind) {
+                return Err(failure);
             }
-            (sessions, has_begun) = (Vec::new(), true);
+            let hint = "the sessions of other users look absent without a role with `sessions = true`";
+            Err(Failure::new(failure.exit, format!("{}; {hint}", failure.text)))
         }
-        if cursor.is_none() {
-            break;
-        }
+        result => result,
     }
-    if output.is_json() {
-        return if has_begun { output.line("\n  ]\n}") } else { output.json(&json!({ "sessions": [] })) };
-    }
-    if !has_begun {
-        print_stderr("no sessions");
-    }
-    Ok(())
 }
 
-/// Formats the next part of a listing. The first part starts with the table's header or opens the JSON document.
-fn format_rows(output: &Output, sessions: &[Value], has_begun: bool) -> String {
+/// Shows the session to which a key is bound, and its user.
+async fn holder(remote: &Remote, output: &Output, key: &OsStr) -> Result<(), Failure> {
+    let response = remote.send(remote.data(Method::GET, key)?, Effect::Read).await?;
+    let id = response.headers.get("scatter-session").and_then(|id| session_id(id.to_str().ok()?).ok());
+    let id = id.ok_or_else(|| Failure::new(Exit::NotFound, "the key exists, but is bound to no session"))?;
+    let session = inspect(remote, &id).await.map_err(|failure| match failure.exit {
+        Exit::NotFound | Exit::Denied => Failure::new(failure.exit, format!("the holder is session {id}: {}", failure.text)),
+        _ => failure,
+    });
+    let mut session = explained(remote, session).await?;
+    session["fencing_token"] = response::version(&response.headers).into();
     if output.is_json() {
-        let rows: Vec<_> = sessions.iter().map(|session| format!("\n{session:#}").replace('\n', "\n    ")).collect();
-        return format!("{}{}", if has_begun { "," } else { "{\n  \"sessions\": [" }, escape::json(&rows.join(",")));
+        return output.json(&session);
     }
-    let table = table(&COLUMNS, &sessions.iter().map(cells).collect::<Vec<_>>());
-    table.split_inclusive('\n').skip(has_begun.into()).collect()
+    let has_users = session.get("user").is_some();
+    let row = [cells(&session, has_users), vec![cell(&session["fencing_token"])]].concat();
+    output.table(&[columns(has_users), &["fencing token"]].concat(), &[row])
 }
 
-fn cells(session: &Value) -> Vec<String> {
-    let seconds = |name: &str| format!("{}s", session[name].as_u64().unwrap_or_default().div_ceil(1_000));
-    vec![cell(&session["id"]), seconds("ttl_ms"), seconds("remaining_ms"), cell(&session["bindings"])]
+fn columns(has_users: bool) -> &'static [&'static str] {
+    if has_users { &COLUMNS } else { &COLUMNS[..OWN_COLUMNS] }
+}
+
+fn cells(session: &Value, has_users: bool) -> Vec<String> {
+    let seconds = |name: &str| match session[name].as_u64().unwrap_or_default() {
+        _ if has_users && session["permanent"] == true => "-".to_owned(),
+        ms => format!("{}s", ms.div_ceil(1_000)),
+    };
+    let user = session["user"].as_str().map_or_else(|| listing::ANONYMOUS.to_owned(), escape::inline);
+    let own = [cell(&session["id"]), seconds("ttl_ms"), seconds("remaining_ms"), cell(&session["bindings"])];
+    own.into_iter().chain([user, cell(&session["name"])]).take(columns(has_users).len()).collect()
 }
 
 fn request(remote: &Remote, method: Method, id: &str) -> RequestBuilder {

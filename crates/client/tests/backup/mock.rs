@@ -166,6 +166,7 @@ fn problem(status: u16, kind: &str) -> Response<Bytes> {
     let outcome = if status == 504 { "unknown" } else { "not_applied" };
     let mut body =
         json!({ "type": format!("urn:scatter:problem:{kind}"), "detail": kind, "outcome": outcome, "retryable": true });
+    body["retryable"] = (status != 507).into();
     body["group"] = (kind == "overloaded").then_some("1").into();
     reply(status, &[("content-type", "application/problem+json"), ("retry-after", "0")], body.to_string())
 }

@@ -295,3 +295,15 @@ async fn oversized_files_need_little_memory_despite_valid_checksums() {
     fs::File::create(setup.path("manifest.json")).unwrap().set_len(1 << 30).unwrap();
     finish(verify(), Some(1), "too large").await;
 }
+
+#[tokio::test]
+async fn a_full_prefix_ends_a_restore_without_retries() {
+    let setup = Setup::new().await;
+    setup.create("t").await;
+    setup.take_data();
+    // A retry would succeed.
+    setup.inject("users/7", &[Problem(507, "storage-quota")]);
+    setup.expect(10, "restore t", "see `scatterctl usage`").await;
+    setup.expect(0, "restore t --overwrite", "restored").await;
+    assert_eq!(setup.take_data(), sample());
+}

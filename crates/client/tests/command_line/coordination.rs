@@ -222,7 +222,7 @@ async fn session_commands_use_their_routes() {
     server.next(200, "", json!({ "sessions": [session], "cursor": "c" }).to_string());
     server.next(200, "", json!({ "sessions": [session] }).to_string());
     assert_eq!(server.expect(0, &["sessions"], "").await.0.matches(ID).count(), 2);
-    assert_eq!(server.last().1, "/v1/sessions?cursor=c");
+    assert!(server.seen.lock().iter().any(|request| request.1 == "/v1/sessions?cursor=c"));
 }
 
 #[tokio::test]

@@ -33,6 +33,8 @@ impl NodeService {
         match request {
             AdminRequest::Status => self.report_status(waiter),
             AdminRequest::GroupStatus { group } => waiter.answer(self.status(Some(group))),
+            AdminRequest::LeaveReport { gateway, report } => waiter.answer(self.keep_report(gateway, report)),
+            AdminRequest::Reports => self.list_reports(waiter),
             AdminRequest::ChangeMembers { group, add, remove, version, dry_run } => {
                 match admin_plans::check_configuration(&self.serving, self.identity.node, group, version) {
                     Err(refused) => waiter.answer(refused),

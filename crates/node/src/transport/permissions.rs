@@ -208,7 +208,9 @@ fn needs_any_write<'a, E>(
 
 const fn admin_permission(request: &AdminRequest) -> Permission<'static> {
     Permission::AdminOperation(match request {
-        AdminRequest::Status | AdminRequest::GroupStatus { .. } => return Permission::Status,
+        AdminRequest::Status | AdminRequest::GroupStatus { .. } | AdminRequest::Reports => return Permission::Status,
+        // A client of one team must not replace the report of a gateway.
+        AdminRequest::LeaveReport { gateway: _, report: _ } => return Permission::List(Keys::All),
         AdminRequest::ChangeMembers { group: _, add: _, remove: _, version: _, dry_run: _ } => AdminOperation::Members,
         AdminRequest::TransferLeader { group: _, to: _, dry_run: _ } => AdminOperation::TransferLeader,
         AdminRequest::Split { group: _, at: _, range_version: _, dry_run: _ } => AdminOperation::Split,

@@ -452,6 +452,9 @@ fn weight(request: &ClientRequest) -> usize {
             }
             ClientBody::Locate { position } => position.position().0.len(),
             ClientBody::Cut { command } => command.to_bytes().len(),
+            ClientBody::Administer { request: scatter_wire::AdminRequest::LeaveReport { gateway, report } } => {
+                gateway.len() + report.len()
+            }
             ClientBody::LookUpSessions { ids } => size_of_val(&ids[..]),
             ClientBody::CheckSession { writable, .. } => size_of_val(&writable[..]) + writable.to_bytes().len(),
             ClientBody::WatchHistory { request } => request.to_bytes().len(),

@@ -2,8 +2,10 @@
 
 mod metrics;
 mod problems;
+mod report;
 
 pub use problems::{SECURITY_PROBLEM_KINDS, SecurityProblem};
+pub use report::{ServerReport, TeamCounts, host_name};
 
 use crate::http::Readiness;
 use crate::{Address, InvalidSetting};

@@ -128,6 +128,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl nodes",
     ),
     (
+        "all_disks_full",
+        "Groups with full disks on a majority reject writes. Deletes still work. No node has room for more replicas.",
+        "Delete keys, enlarge the disks, or add nodes. Then set quotas. See who uses the space:",
+        "scatterctl usage --all",
+    ),
+    (
         "disk_full",
         "The node rejects writes, and so does any group with full disks on a majority. Deletes still work.",
         "Free disk space, enlarge the disk, or move the node's replicas to a spare node:",
@@ -138,6 +144,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "The node runs, but its groups cannot rely on it. Their writes may stop if another node does.",
         "Stop no other node. Unless it is receiving a snapshot, follow the runbook \"Node stalled\". Find its address:",
         "scatterctl nodes",
+    ),
+    (
+        "session_limit",
+        "A group refuses a named user's new sessions at 50 %, and all others at 100 %. Locks need a session.",
+        "Fix the application that leaks them, and end them with `sessions end --user NAME --unbound`. Find the user:",
+        "scatterctl sessions --summary",
     ),
     (
         "stuck",
@@ -180,6 +192,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "The loss of one node may make the group's keys unavailable or destroy them.",
         "Start more nodes with `cluster.seeds`; they receive replicas automatically. List the current nodes:",
         "scatterctl nodes",
+    ),
+    (
+        "all_disks_low",
+        "A node whose disk is full rejects writes. No node has room for more replicas.",
+        "Delete keys, enlarge the disks, or add nodes. See who uses the space:",
+        "scatterctl usage --all",
     ),
     (
         "disk_low",
@@ -236,6 +254,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl auth check FILE",
     ),
     (
+        "auth_files_differ",
+        "A revoked token still works at a server with an old file, and the quotas there may differ.",
+        "Give all servers the same file. They load it within ten seconds, or two minutes on Kubernetes. See its hash:",
+        "scatterctl auth check FILE",
+    ),
+    (
         "unprotected",
         "Anyone who can reach those ports can read and change all data.",
         "Enable TLS and authentication with rolling restarts, as in docs/how-to/secure.md. Start with:",
@@ -252,6 +276,36 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "The nodes' disks, releases and clocks were not checked.",
         "An admin server of an earlier release lacks these checks. Upgrade it and check again:",
         "scatterctl doctor",
+    ),
+    (
+        "largest_prefixes",
+        "The sizes are those of one replica, before compression. The growth is an average over five minutes.",
+        "Ask the owner to delete keys, or give the prefix a quota in the auth file. See more prefixes:",
+        "scatterctl usage --all",
+    ),
+    (
+        "quota_exceeded",
+        "Writes to the prefix are refused with 507. Its reads and deletes, and all other prefixes, are not affected.",
+        "Ask the team to delete keys, or raise `bytes` or `keys` of its `[prefix]` entry. See all quotas:",
+        "scatterctl usage --all",
+    ),
+    (
+        "quota_near",
+        "Writes to the prefix will be refused with 507 once it reaches its quota.",
+        "Ask the team to delete keys, or raise `bytes` or `keys` of its `[prefix]` entry. See all quotas:",
+        "scatterctl usage --all",
+    ),
+    (
+        "leaking_sessions",
+        "Sessions that are never ended fill their groups, which then refuse new sessions and locks.",
+        "Fix the application, and end them with `sessions end --user NAME --unbound`. Count them:",
+        "scatterctl sessions --summary",
+    ),
+    (
+        "many_sessions",
+        "This may be a leak. Their users were not checked, which needs --gateway and a role with `sessions = true`.",
+        "With both, count the sessions of each user:",
+        "scatterctl sessions --summary",
     ),
     (
         "repeated_elections",

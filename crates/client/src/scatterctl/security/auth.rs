@@ -1,5 +1,6 @@
 //! `scatterctl auth`, `login` and `logout`.
 
+use super::add_team::{AddTeam, add_team};
 use super::token_prompt;
 use crate::admin_api::list;
 use crate::connections::Connections;
@@ -33,6 +34,8 @@ pub(crate) enum AuthCommand {
         #[arg(value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
+    /// Adds a team with its own prefix, token, quotas and rate limit to an auth file
+    AddTeam(AddTeam),
     /// Validates an auth file and lists its users
     Check {
         /// The auth file
@@ -65,6 +68,7 @@ pub(crate) enum Action {
     Order,
     Backup,
     Restore,
+    Sessions,
 }
 
 pub(crate) async fn auth(connections: &Connections, output: &Output, command: AuthCommand) -> Result<(), Failure> {
@@ -85,6 +89,7 @@ pub(crate) async fn auth(connections: &Connections, output: &Output, command: Au
             print_stderr(&format!("for the auth file, under [who.NAME]:\ntokens = [\"{line}\"]"));
             output.line(&token)
         }
+        AuthCommand::AddTeam(options) => add_team(output, options),
         AuthCommand::Check { file } => check(output, &file),
         AuthCommand::Explain { caller: Some(caller), action: Some(action), object, file: Some(file) } => {
             explain(output, &file, &caller, action, object.unwrap_or_default().as_bytes())
@@ -124,6 +129,7 @@ fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &
         Action::Metrics => Permission::Metrics,
         Action::Backup => Permission::Backup,
         Action::Restore => Permission::Restore,
+        Action::Sessions => Permission::Sessions,
         Action::Order => {
             Permission::AdminOperation(AdminOperation::from_name(&String::from_utf8_lossy(object)).map_err(usage)?)
         }

@@ -10,6 +10,7 @@ mod files;
 mod kubernetes;
 mod logging;
 mod many_groups;
+mod operator_view;
 mod peer_port;
 mod rotation;
 

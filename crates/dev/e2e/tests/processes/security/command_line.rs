@@ -6,7 +6,7 @@ use scatter_e2e::programs;
 use std::process::Command;
 
 /// Runs a shell script with the cluster's directory as working and home directory. Returns the exit code and output.
-fn shell(cluster: &mut Cluster, lines: &str) -> (Option<i32>, String) {
+pub(super) fn shell(cluster: &mut Cluster, lines: &str) -> (Option<i32>, String) {
     let programs = programs::path("scatterctl").with_file_name("");
     let mut command = Command::new("sh");
     command

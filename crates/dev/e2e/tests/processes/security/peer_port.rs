@@ -273,12 +273,18 @@ fn node_authorizes_requests_by_certificate() {
 
     let operations = [
         AdminRequest::Status,
+        AdminRequest::Reports,
         AdminRequest::Drain { on: false },
         AdminRequest::Condemn { nodes: Vec::new() },
         AdminRequest::Split { group: GroupId(1), at: None, range_version: None, dry_run: true },
     ];
     for (stem, allowed) in [("gateway", false), ("edge", false), ("admin", true)] {
         let replies = send(stem, operations.clone().map(|request| ClientBody::Administer { request }).into());
+        assert!(replies.iter().all(|reply| is_forbidden(reply) != allowed), "{stem}: {replies:?}");
+    }
+    let request = AdminRequest::LeaveReport { gateway: "a".into(), report: "{}".into() };
+    for (stem, allowed) in [("gateway", true), ("edge", false), ("admin", false)] {
+        let replies = send(stem, vec![ClientBody::Administer { request: request.clone() }]);
         assert!(replies.iter().all(|reply| is_forbidden(reply) != allowed), "{stem}: {replies:?}");
     }
     let identity = connect(dialler(&security, "node")).expect("the handshake succeeds").identity().clone();
