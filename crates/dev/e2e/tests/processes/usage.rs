@@ -40,7 +40,7 @@ fn prefixes_are_measured_through_a_split_and_a_failover() {
 
     let leader = client.ring().owner(&key("k/0").position()).and_then(|route| route.leader).expect("a leader");
     let index = cluster.nodes.iter().position(|node| node.id() == leader.to_string()).expect("a node");
-    cluster.remove_node(index).kill();
+    cluster.remove_node(index);
     expect_usage(&runtime, &client, "k/", 4, 54);
     wait::until_true("the largest partitions are listed", || {
         let listed = runtime.block_on(client.largest_partitions(b"", 2, None)).expect("listed");
