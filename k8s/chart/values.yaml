@@ -330,6 +330,13 @@ security:
     tokenSecret: ""
     # Days for which the generated tokens are valid, counted from the latest installation or upgrade.
     tokenDays: 365
+    # Lets the operator list and end the sessions of all users. `teams` and `kubernetes.namespaces` imply this. Pods of
+    # release 0.4.0 reject an auth file with any of the three, so set them only after the upgrade.
+    operatorSessions: false
+    # Teams by name, such as `{search: {bytes: 10GiB}}`. Each owns a prefix, and gets NAME.token in the token secret.
+    # The optional fields are `prefix` (default: NAME/), the quotas `bytes` and `keys`, `requestsPerSecond`,
+    # `bytesPerSecond`, `audit`, and `tokens`: entries from `scatterctl auth token` in place of the generated token.
+    teams: {}
     # Adds Kubernetes as the JWT issuer `cluster`, so that pods can authenticate with service account tokens.
     kubernetes:
       # Enables the issuer. The programs get a projected token to fetch its keys. On Amazon EKS, leave this off and
@@ -340,6 +347,22 @@ security:
       # The API server's addresses, such as 192.0.2.1/32, for namespaces that deny egress. The programs can then reach
       # only these addresses, DNS and the nodes. That blocks fetching another issuer's keys.
       apiServer: []
+      # Gives the service accounts of each namespace one prefix, quota and rate limit.
+      namespaces:
+        # Admits every service account of the issuer `cluster`, which must be enabled or defined in `file`.
+        enabled: false
+        # The text before the namespace's name. The keys of the namespace `shop` begin with `ns-shop/`.
+        prefix: ns-
+        # Each namespace's quota of bytes, such as 1GiB. Empty means no limit.
+        bytes: ""
+        # Each namespace's quota of keys. 0 means no limit.
+        keys: 0
+        # Each namespace's requests per second at each gateway. 0 means no limit.
+        requestsPerSecond: 0
+        # Each namespace's bytes per second at each gateway. 0 means no limit.
+        bytesPerSecond: 0
+        # Records each write in the audit log.
+        audit: false
   # Like `node.merge`, for Secret, ConfigMap, Issuer, Certificate.
   merge: {}
 

@@ -21,6 +21,9 @@ class Group:
     end: int = 0
     pending: dict | None = None
     version: int = 1
+    hot: dict | None = None
+    # The progress of a copy to the last member.
+    copy: dict[str, int] | None = None
 
 
 @dataclass
@@ -47,6 +50,7 @@ class Cluster:
     size: int
     events: list[tuple[str, dict]] = field(default_factory=list)
     seeds: list[tuple[str, str]] = field(default_factory=list)
+    teams: list[dict] = field(default_factory=list)
 
     def __post_init__(self):
         self.rng = random.Random(self.size)
@@ -110,7 +114,9 @@ class Cluster:
     def answer(self, path: str, query: str) -> dict | None:
         if path.startswith("/v1/groups/"):
             groups = [group for group in self.groups if group.id == path.split("/")[3]]
-            return {**self.group(groups[0]), "replicas": self.replicas(groups[0]), "problems": []} if groups else None
+            if not groups:
+                return None
+            return {**self.group(groups[0]), "replicas": self.replicas(groups[0]), "problems": [], "hot": groups[0].hot}
         if path == "/v1/lookup":
             return self.lookup(parse_qs(query)["key"][0])
         known = {
@@ -118,6 +124,7 @@ class Cluster:
             "/v1/nodes": self.all_nodes,
             "/v1/health": self.health,
             "/v1/operations": self.operations,
+            "/v1/teams": lambda: {"teams": self.teams, "omitted": 0},
         }
         return known[path]() if path in known else None
 
@@ -161,7 +168,10 @@ class Cluster:
             "range_version": 1,
         }
         members = [member for member in group.members if self.is_reachable(member) and only in (None, member)]
-        return [{**replica, "node": id, "role": "leader" if id == group.leader else "follower"} for id in members]
+        found = [{**replica, "node": id, "role": "leader" if id == group.leader else "follower"} for id in members]
+        if group.copy:
+            found[-1]["copy"] = group.copy
+        return found
 
     def ring(self) -> dict:
         return {

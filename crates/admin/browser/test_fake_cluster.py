@@ -9,7 +9,7 @@ from selenium.webdriver.common.keys import Keys
 from conftest import SCREENSHOTS, eventually
 from page_server import page as document
 
-MAX_BYTES = 100 * 1024
+MAX_BYTES = 110 * 1024
 # The limits allow for a busy host. docs/internals/performance.md has measurements from an idle host.
 MAX_MS = {"first render": 3000, "refresh": 250}
 
@@ -90,7 +90,7 @@ def test_a_full_disk_is_found_without_an_event(page, fake):
     server = fake(1)
     page.open(server.address)
     page.expect("#pulse", "Live")
-    first, second, _ = server.cluster.nodes.values()
+    first, second, third = server.cluster.nodes.values()
     first.is_full = True
     page.run("healthAt -= IDLE_MS")
     page.expect("#problems", "A disk is full", "node-01")
@@ -98,6 +98,10 @@ def test_a_full_disk_is_found_without_an_event(page, fake):
     second.is_full = True
     page.find("#refresh").click()
     page.expect("#state", "Writes are rejected")
+    page.expect("#problems", "drain the node")
+    third.is_full = True
+    page.find("#refresh").click()
+    page.expect("#problems", "Delete keys, enlarge the disks, or add nodes.", "scatterctl usage")
 
 
 def test_shows_a_gap(page, fake):

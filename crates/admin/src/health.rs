@@ -128,7 +128,10 @@ impl Health {
     }
 
     pub(crate) fn with_auth_files(self, reports: &[ServerReport]) -> Self {
-        let file = |it: &ServerReport| serde_json::json!({ "server": it.server, "sha256": it.auth_file, "age_ms": it.auth_file_age_ms });
+        let file = |ServerReport { server, auth_file, auth_file_age_ms, .. }: &ServerReport| {
+            let sha256 = auth_file.as_deref();
+            serde_json::json!({ "server": server, "sha256": sha256, "age_ms": auth_file_age_ms })
+        };
         Self { auth_files: reports.iter().map(file).collect(), ..self }
     }
 }

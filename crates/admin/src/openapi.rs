@@ -66,7 +66,7 @@ pub(crate) fn paths() -> Value {
         "/v1/lookup": query("The position and owner of a key.", json!([key]), &[]),
         "/v1/keys": scatter_api::scan_path(),
         "/v1/watch": scatter_api::watch_path(),
-        "/v1/groups/{id}": query("One group with its replicas, and its hottest partitions and keys.", json!([id]), &["404"]),
+        "/v1/groups/{id}": query("One group with its replicas and its hottest keys.", json!([id]), &["404"]),
         "/v1/groups/{id}/check": operation("Starts a comparison of the group's replicas.", json!({
             "type": "object", "additionalProperties": false,
         })),

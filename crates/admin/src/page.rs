@@ -19,6 +19,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
         "problems.js",
         "ring.js",
         "load.js",
+        "teams.js",
         "tables.js",
         "timeline.js",
         "operations.js",

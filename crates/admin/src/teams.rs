@@ -73,7 +73,8 @@ pub(crate) async fn partitions(
     parameters(query.as_deref(), &[])?;
     let found = admin.client.largest_partitions(b"", RANKED_PARTITIONS, Some(PARTITIONS_TIMEOUT)).await;
     let rows = found.map_err(|error| Problem::new(Kind::Unavailable, error.to_string()))?.into_iter().map(|it| {
-        let name = str::from_utf8(&it.partition).map_or_else(|_| it.partition.escape_ascii().to_string(), str::to_owned);
+        let name =
+            str::from_utf8(&it.partition).map_or_else(|_| it.partition.escape_ascii().to_string(), str::to_owned);
         json!({ "partition": name, "keys": it.keys, "bytes": it.bytes, "bytes_per_second": it.bytes_per_second })
     });
     Ok(json_response(&json!({ "partitions": rows.collect::<Value>() })))

@@ -46,7 +46,8 @@ impl Team {
         Policy::read(None, path)?;
         let before = String::from_utf8_lossy(&FileError::read(None, path)?).into_owned();
         let (token, line) = token::generate(days);
-        let after = self.appended_to(&before, &line).map_err(|problem| failed(format!("{problem}; nothing changed")))?;
+        let after =
+            self.appended_to(&before, &line).map_err(|problem| failed(format!("{problem}; nothing changed")))?;
         let secrets = ["token", "header"].map(|kind| directory.join(format!("{}.{kind}", self.name)));
         if let Some(existing) = secrets.iter().find(|secret| secret.exists()) {
             return Err(FileError::new(None, existing, "it already exists and was not overwritten"));
@@ -79,7 +80,9 @@ impl Team {
         let Self { name, prefix, .. } = self;
         let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         if !is_word || !(1..=MAX_NAME_BYTES).contains(&name.len()) || name == ANYONE {
-            return Err(format!("a team's name has 1 to {MAX_NAME_BYTES} letters, digits, `-` and `_`, and is not `{ANYONE}`"));
+            return Err(format!(
+                "a team's name has 1 to {MAX_NAME_BYTES} letters, digits, `-` and `_`, and is not `{ANYONE}`"
+            ));
         }
         if Template::parse(prefix)?.is_some() {
             return Err("a team with a token has no claims, so its prefix cannot have a placeholder".to_owned());
@@ -101,7 +104,9 @@ impl Team {
             }
         }
         if has_rule && file.prefix.keys().any(|known| known.get_ref() == prefix) {
-            return Err(format!("`{prefix}` already has a `[prefix]` entry; edit that, and add the team without quotas"));
+            return Err(format!(
+                "`{prefix}` already has a `[prefix]` entry; edit that, and add the team without quotas"
+            ));
         }
         Ok(())
     }

@@ -270,7 +270,9 @@ async fn a_list_of_gateways_fails_over_unless_a_write_may_have_arrived() {
             let _ = socket.read(&mut [0; 1024]).await;
         }
     });
-    for (first, line, code) in [(refuses, &["put", "a", "b"][..], 0), (closes, &["get", "a"], 0), (closes, &["put", "a", "b"], 5)] {
+    for (first, line, code) in
+        [(refuses, &["put", "a", "b"][..], 0), (closes, &["get", "a"], 0), (closes, &["put", "a", "b"], 5)]
+    {
         server.next(200, "\"7\"", "");
         let list = format!("http://user:secret@{first}/prefix,{}", server.url);
         let run = scatterctl(&[("SCATTER_GATEWAY", &list)], line, b"").await;

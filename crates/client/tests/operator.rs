@@ -520,7 +520,8 @@ async fn dev_add_requires_running_cluster() {
 #[tokio::test]
 async fn doctor_names_who_fills_the_disks_and_drains_only_towards_room() {
     let admin = Admin::start(&FOUR).await;
-    let row = |name: &str, bytes: u64, rate: i64| json!({ "partition": name, "bytes": bytes, "bytes_per_second": rate });
+    let row =
+        |name: &str, bytes: u64, rate: i64| json!({ "partition": name, "bytes": bytes, "bytes_per_second": rate });
     let partitions = json!({ "partitions": [row("old", 900, 0), row("search", 500, 7)] });
     admin.cluster.lock().documents.insert("/v1/partitions", partitions);
     assert!(!text(&admin.run(&["doctor"]).await.stdout).contains("search"));
@@ -528,7 +529,8 @@ async fn doctor_names_who_fills_the_disks_and_drains_only_towards_room() {
         let last = json!({ "id": "2", "disk": { "bytes": 1000, "available_bytes": free } });
         admin.cluster.lock().health = Some(json!([{ "id": "1", "disk_full": true }, last]));
         let report = text(&admin.run(&["doctor"]).await.stdout);
-        let ranks = "The largest prefixes: old/ (900 B), search/ (500 B).\nThe fastest-growing prefixes: search/ (+7 B/s).";
+        let ranks =
+            "The largest prefixes: old/ (900 B), search/ (500 B).\nThe fastest-growing prefixes: search/ (+7 B/s).";
         assert!(report.contains(ranks) && report.contains("drain") == advises_drain, "{report}");
         assert!(text(&admin.run(&["doctor", "-o", "json"]).await.stdout).contains("\"disk_full\""));
     }
@@ -537,7 +539,8 @@ async fn doctor_names_who_fills_the_disks_and_drains_only_towards_room() {
 #[tokio::test]
 async fn doctor_warns_of_full_quotas_and_succeeds() {
     let admin = Admin::start(&FOUR).await;
-    let team = |name: &str, keys: u64| json!({ "team": name, "keys": keys, "used_permille": keys, "limit": { "keys": 1000 } });
+    let team =
+        |name: &str, keys: u64| json!({ "team": name, "keys": keys, "used_permille": keys, "limit": { "keys": 1000 } });
     let teams = json!({ "teams": [team("a/", 1000), team("b/", 800), team("c/", 799)] });
     admin.cluster.lock().documents.insert("/v1/teams", teams);
     let (code, kinds, message) = admin.notes().await;

@@ -70,6 +70,8 @@ pub use reply::{
     ClientReply, Description, Epoch, FORBIDDEN, NodeInfo, NodeState, PendingInfo, ReadPath, ReadSource, Refusal,
     ReplicaInfo, ReplicaRole, ReplyBody,
 };
-pub use request::{MAX_REPORT_BYTES, AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, NewMember};
+pub use request::{
+    AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, MAX_REPORT_BYTES, NewMember,
+};
 pub use scatter_protocol::ops::Side;
 pub use trace::{SpanContext, Timed, Times, Trace, TraceId, Traced};

@@ -156,11 +156,11 @@ groups:
         # This burn rate uses up a 30-day error budget of 0.1 % in two days. The long window shows that the errors are
         # significant, and the short window that they continue. The last clause ignores a handful of errors.
         expr: |
-          sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5.."}[1h]))
+          sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5..", status!="507"}[1h]))
             / sum by (scatter_cluster) (rate(scatter_requests_total[1h])) > 0.0144
-          and sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5.."}[5m]))
+          and sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5..", status!="507"}[5m]))
             / sum by (scatter_cluster) (rate(scatter_requests_total[5m])) > 0.0144
-          and sum by (scatter_cluster) (increase(scatter_requests_total{status=~"5.."}[1h])) > 10
+          and sum by (scatter_cluster) (increase(scatter_requests_total{status=~"5..", status!="507"}[1h])) > 10
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -272,6 +272,19 @@ groups:
           summary: "{{ $labels.scatter_cluster }}: the disk of {{ $labels.instance }} will be full within 4 hours"
           description: At the current rate, free space runs out in 4 hours. The node rejects writes shortly before.
           runbook_url: http://127.0.0.1:8900/runbooks.html#disk-full-soon
+
+      - alert: ScatterQuotaNearlyUsed
+        expr: |
+          max by (scatter_cluster, team) (
+            scatter_team_bytes{team!="(others)"} / scatter_team_quota_bytes >= 0.8
+            or scatter_team_keys{team!="(others)"} / scatter_team_quota_keys >= 0.8
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: {{ $labels.team }} is {{ $value | humanizePercentage }} full"
+          description: At 100 %, writes to the prefix are refused with 507. Other prefixes are not affected.
+          runbook_url: http://127.0.0.1:8900/runbooks.html#quota-nearly-used
 
       - alert: ScatterLeadersFlap
         # In a rolling restart, each member may transfer leadership away and get it back. The threshold is therefore

@@ -154,10 +154,20 @@ security:
     configMap: ''
     tokenSecret: ''
     tokenDays: 365
+    operatorSessions: false
+    teams: {}
     kubernetes:
       enabled: false
       audience: scatter
       apiServer: []
+      namespaces:
+        enabled: false
+        prefix: ns-
+        bytes: ''
+        keys: 0
+        requestsPerSecond: 0
+        bytesPerSecond: 0
+        audit: false
   merge: {}
 networkPolicy:
   enabled: true

@@ -33,6 +33,7 @@ installation. A Service without the annotation comes from a chart without securi
 {{- $_ := set $security "wanted" $wanted -}}
 {{- $_ := set $security "running" ($running | default $wanted) -}}
 {{- include "scatter.security.check" . -}}
+{{- include "scatter.teams.check" . -}}
 {{- end -}}
 {{- end -}}
 

@@ -5,7 +5,11 @@
 {{- if not .Values.security.tokens -}}
 {{- $found := fromJson (include "scatter.found" (list . "Secret" .Values.security.wanted.tokens)) -}}
 {{- $tokens := dict -}}
-{{- range compact (list "operator" "app" "prometheus" (ternary "backup" "" (or .Values.backup.enabled .Values.backup.follow.enabled))) -}}
+{{- $users := compact (list "operator" "app" "prometheus" (ternary "backup" "" (or .Values.backup.enabled .Values.backup.follow.enabled))) -}}
+{{- range $name, $team := .Values.security.callers.teams -}}
+{{- if not $team.tokens }}{{ $users = append $users $name }}{{ end -}}
+{{- end -}}
+{{- range $users -}}
 {{- $_ := set $tokens . (dig "data" (print . ".token") "" $found | b64dec | trim | default (print "scatter_" (randAlphaNum 43))) -}}
 {{- end -}}
 {{- $_ := set .Values.security "tokens" $tokens -}}
@@ -80,10 +84,11 @@ data: {{ toJson $data }}
 
 {{/*
 The auth file: the same roles and users as `scatterctl auth new` creates, plus additions from the values. The
-permissions `backup` and `restore` appear only if backups are enabled, because older programs reject them.
+permissions `backup`, `restore` and `sessions` appear only if the values need them, because older programs reject them.
 */}}
 {{- define "scatter.security.file" -}}
 {{- $callers := .Values.security.callers -}}
+{{- $last := dateInZone "2006-01-02" (dateModify (printf "%dh" (mul $callers.tokenDays 24)) now) "UTC" -}}
 [role.data]
 read = ["*"]
 write = ["*"]
@@ -91,6 +96,9 @@ write = ["*"]
 [role.operator]
 status = true
 orders = ["*", "recover"]
+{{- if or $callers.operatorSessions $callers.teams $callers.kubernetes.namespaces.enabled }}
+sessions = true
+{{- end }}
 {{- if or .Values.backup.enabled .Values.backup.follow.enabled }}
 backup = true
 restore = true
@@ -104,7 +112,6 @@ backup = true
 metrics = true
 {{- if not $callers.tokenSecret }}
 {{- include "scatter.security.tokens" . }}
-{{- $last := dateInZone "2006-01-02" (dateModify (printf "%dh" (mul $callers.tokenDays 24)) now) "UTC" }}
 {{- range $caller, $roles := dict "operator" (list "operator" "data" "scrape") "app" (list "data") "prometheus" (list "scrape") }}
 
 [who.{{ $caller }}]
@@ -124,6 +131,7 @@ tokens = ["{{ $last }} sha256:{{ sha256sum . }}"]
 kubernetes = true
 audience = {{ toJson $callers.kubernetes.audience }}
 {{- end }}
+{{- include "scatter.teams.file" (list . $last) }}
 {{- with $callers.file }}
 
 {{ trim . }}

@@ -150,11 +150,11 @@ spec:
             runbook_url: http://127.0.0.1:8900/runbooks.html#errors
             summary: '{{ $labels.scatter_cluster }}: {{ $value | humanizePercentage }} of all requests fail'
           expr: |
-            sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5.."}[1h]))
+            sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5..", status!="507"}[1h]))
               / sum by (scatter_cluster) (rate(scatter_requests_total[1h])) > 0.0144
-            and sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5.."}[5m]))
+            and sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5..", status!="507"}[5m]))
               / sum by (scatter_cluster) (rate(scatter_requests_total[5m])) > 0.0144
-            and sum by (scatter_cluster) (increase(scatter_requests_total{status=~"5.."}[1h])) > 10
+            and sum by (scatter_cluster) (increase(scatter_requests_total{status=~"5..", status!="507"}[1h])) > 10
           for: 1m
           labels:
             severity: critical
@@ -259,6 +259,19 @@ spec:
           for: 15m
           labels:
             severity: critical
+        - alert: ScatterQuotaNearlyUsed
+          annotations:
+            description: At 100 %, writes to the prefix are refused with 507. Other prefixes are not affected.
+            runbook_url: http://127.0.0.1:8900/runbooks.html#quota-nearly-used
+            summary: '{{ $labels.scatter_cluster }}: {{ $labels.team }} uses {{ $value | humanizePercentage }} of its quota'
+          expr: |
+            max by (scatter_cluster, team) (
+              scatter_team_bytes{team!="(others)"} / scatter_team_quota_bytes >= 0.8
+              or scatter_team_keys{team!="(others)"} / scatter_team_quota_keys >= 0.8
+            )
+          for: 5m
+          labels:
+            severity: warning
         - alert: ScatterLeadersFlap
           annotations:
             description: Each change delays writes by about 0.5 s. A disk, network or CPU is too slow for the timeouts.

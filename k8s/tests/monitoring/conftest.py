@@ -18,7 +18,9 @@ def cluster(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     offset, data = int(subprocess.check_output([TOP / "scripts/free-offset.py"])), folder / "data"
     cluster = Cluster(offset, programs.absolute() / "scatterctl")
     scatter = [cluster.scatterctl, "dev", "--data", data, "--ports", str(offset)]
-    with running(scatter, folder / "scatter.log") as process:
+    # The teams dashboard needs a quota. It applies without authentication too.
+    (folder / "auth.toml").write_text('[prefix."team/"]\nbytes = "1GB"\nkeys = 1000\n')
+    with running(scatter, folder / "scatter.log", SCATTER_AUTH__FILE=str(folder / "auth.toml")) as process:
         until("cluster", lambda: process.poll() is None and "ready" in (folder / "scatter.log").read_text())
         settings = {"RUN_DATA": str(data), "RUN_PORT_OFFSET": str(offset)}
         with running([TOP / "scripts/monitor.sh"], folder / "monitor.log", **settings):

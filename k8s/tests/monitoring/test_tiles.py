@@ -16,6 +16,11 @@ BACKUP = 'scatter_backup_last_success_timestamp_seconds{scatter_cluster="local"}
 POINT = 'scatter_backup_restore_point_timestamp_seconds{scatter_cluster="local"}'
 UNFOLLOW = 'scatter_backup_unfollow_timestamp_seconds{scatter_cluster="local"}'
 GOOD, BAD = (f'scatter_requests_total{{scatter_cluster="local",status="{status}"}}' for status in (200, 503))
+QUOTAS = {
+    f'scatter_team_{name}{{scatter_cluster="local",team="{team}"}}': value
+    for team, values in {"a/": "1 10 6 4", "b/": "5 10 1 4", "(others)": "0 0 0 0"}.items()
+    for name, value in zip(("bytes", "quota_bytes", "keys", "quota_keys"), values.split(), strict=True)
+}
 
 
 @pytest.mark.parametrize("title", TILES)
@@ -50,6 +55,9 @@ def test_tiles_distinguish_zero_from_no_data(tmp_path: Path) -> None:
         case("Backup age", {BACKUP: "20"}, 40),
         case("Restore point", {POINT: "20", UNFOLLOW: "0"}, 40),
         case("Restore point", {POINT: "20", UNFOLLOW: "30"}),
+        case("Prefixes with a quota", QUOTAS, 2),
+        case("Fullest quota", QUOTAS, 1.5),
+        case("Prefixes over quota", QUOTAS, 1),
         case("Failed requests", {GOOD: "0+0x4", BAD: "0+0x4"}, 0),
         case("Failed requests", {GOOD: "0+15x4"}, 0),
         case("Failed requests", {GOOD: "0+15x4", BAD: "0+15x4"}, 0.5),

@@ -52,6 +52,7 @@ function showAll() {
   drawRing();
   showLoad();
   showTimeline();
+  showTable("teams");
   showTable("nodes");
   showTable("groups");
   showKeys();
@@ -98,10 +99,10 @@ async function refresh() {
   if (!document.hidden && model.nodes.some((node) => node.load)) refreshSoon(loadIntervalMs());
   return undefined;
 }
-// Fetches disk space and clock offsets. This runs rarely because the server queries every node.
+// Fetches disk space, clock offsets and teams. This runs rarely because the server queries every node.
 async function refreshHealth() {
   healthAt = performance.now();
-  const health = await api("/v1/health").catch(() => null);
+  const [health] = await Promise.all([api("/v1/health").catch(() => null), refreshTeams()]);
   // On failure, a full refresh detects whether the admin server is unreachable.
   if (!health) return refreshSoon(PAUSE_MS);
   model.health = new Map(health.nodes.map((node) => [node.id, node]));

@@ -7,6 +7,7 @@ const model = {
   node: new Map(),
   health: new Map(),
   problems: [],
+  teams: [],
   at: 0,
   scale: 1,
 };
@@ -53,6 +54,8 @@ function updateModel(ring, nodes) {
   }
   model.nodes = noContact && nodes.length === 0 ? model.nodes : nodes;
   model.node = new Map(model.nodes.map((node) => [node.id, node]));
+  const copies = model.nodes.flatMap((node) => node.replicas.filter((replica) => replica.copy)),
+    copying = new Set(copies.map((replica) => replica.group));
   const hosts = new Map();
   for (const node of model.nodes) {
     node.host = node.peer.replace(/:\d+$/, "");
@@ -71,6 +74,7 @@ function updateModel(ring, nodes) {
     if (before && !group.members.some((member) => member.reachable))
       [group.keys, group.bytes] = [before.keys, before.bytes];
     group.problems = of.get(group.id) || [];
+    group.isMoving = Boolean(group.pending) || copying.has(group.id);
     group.from = share(group.range.start);
     group.width = width(group.range);
     const kind = group.problems.length && KINDS.find((kind) => group.problems.some((problem) => problem.kind === kind));
@@ -78,8 +82,8 @@ function updateModel(ring, nodes) {
       ? ["note", "unknown"]
       : kind
         ? CONDITIONS[kind]
-        : group.pending
-          ? ["moving", "moving"]
+        : group.isMoving
+          ? ["moving", group.pending ? "moving" : "copying"]
           : ["ok", "healthy"];
     for (const member of group.members) {
       const node = model.node.get(member.node);

@@ -139,12 +139,29 @@ function problemsOf(problems) {
   );
   return items.length ? [make("ul", { class: "alerts" }, items)] : [];
 }
+// Lists the shares of a busy group's sampled requests. The server omits the keys that the user may not read.
+/** @type {(title: string, rows?: {name: string, read_permille: number, write_permille: number}[]) => Element[]} */
+function hottest(title, rows = []) {
+  const shares = (tag, ...texts) => texts.map((text) => make(tag, { class: "number" }, text));
+  const head = make("tr", null, make("th", null, "Name"), shares("th", "Reads", "Writes"));
+  const body = rows.map(({ name, read_permille: reads, write_permille: writes }) =>
+    make("tr", null, make("td", null, code(name)), shares("td", permille(reads), permille(writes))),
+  );
+  const table = make("table", null, make("thead", null, head), make("tbody", null, body));
+  return rows.length ? [section(title, table)] : [];
+}
 function groupFacts(group) {
   const replicas = new Map(((detail && detail.replicas) || []).map((replica) => [replica.node, replica]));
   const furthest = Math.max(0, ...[...replicas.values()].map((replica) => replica.decided));
   const lag = (member) => {
     const replica = replicas.get(member.node);
     if (!member.reachable) return make("span", { class: "badge warn" }, icon("warn"), "unreachable");
+    const copy = model.node.get(member.node)?.replicas.find((one) => one.group === group.id)?.copy;
+    if (copy) {
+      // The total can be an estimate.
+      const total = Math.max(copy.total_bytes, copy.copied_bytes, 1);
+      return `${percent(copy.copied_bytes / total)} copied: ${bytes(copy.copied_bytes)} of ${bytes(total)}`;
+    }
     if (!replica) return "–";
     // Tolerate a small lag, because a busy group advances between the replies of two nodes.
     return furthest - replica.applied > Math.max(100, group.ops_per_second * 2)
@@ -168,6 +185,8 @@ function groupFacts(group) {
       ),
       fact("Versions", "configuration " + group.epoch.configuration + ", range " + group.epoch.range),
     ),
+    ...hottest("Hottest partitions", detail?.hot?.partitions),
+    ...hottest("Hottest keys", detail?.hot?.keys),
     section(
       "Members",
       make(

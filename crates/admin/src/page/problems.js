@@ -47,7 +47,7 @@ const FINDINGS = {
     level: "down",
     title: (all) => (all.length === 1 ? "A disk is full" : plural(all.length, "disk") + " are full"),
     impact: "A group rejects writes if most of its members are full. Reads and deletes still work.",
-    action: () => ["Free disk space, or drain the node to move its replicas."],
+    action: () => spaceAdvice("Free disk space, or drain the node to move its replicas."),
   },
   dead: {
     level: "warn",
@@ -87,7 +87,7 @@ const FINDINGS = {
     level: "warn",
     title: (all) => plural(all.length, "disk is", "disks are") + " nearly full",
     impact: "None yet. A node with a full disk rejects writes.",
-    action: () => ["Enlarge the disk, add nodes, or drain the node."],
+    action: () => spaceAdvice("Enlarge the disk, add nodes, or drain the node."),
   },
   degraded: {
     level: "warn",
@@ -149,6 +149,17 @@ function replacementDelay() {
   const delay = [...model.health.values()].find((node) => node.settings)?.settings["policy.replace_dead_after_ms"];
   return delay ? span(delay) : "5 min by default";
 }
+/** @type {(health: {disk?: {bytes: number, available_bytes: number}}) => boolean} */
+const isLow = ({ disk }) => Boolean(disk) && disk.available_bytes < disk.bytes / 10;
+// A drain needs another node with room.
+/** @type {(withRoom: string) => unknown[]} */
+const spaceAdvice = (withRoom) => [
+  [...model.health.values()].every((node) => node.disk_full || isLow(node))
+    ? "Delete keys, enlarge the disks, or add nodes."
+    : withRoom,
+  " To see who uses the space: ",
+  code("scatterctl usage --all"),
+];
 const UNKNOWN_FINDING = {
   level: "warn",
   title: (all) => all[0].text,
@@ -189,8 +200,7 @@ function findings() {
   };
   for (const problem of model.problems) add(findingKind(problem), problem);
   for (const [id, health] of model.health) {
-    const low = health.disk && health.disk.available_bytes < health.disk.bytes / 10;
-    add(health.disk_full ? "disk_full" : low ? "disk_low" : null, { node: id });
+    add(health.disk_full ? "disk_full" : isLow(health) ? "disk_low" : null, { node: id });
     if (health.problem) add("waiting", { node: id, text: health.problem });
   }
   for (const { id, degraded } of model.nodes) if (degraded) add("degraded", { node: id, text: degradedText(degraded) });
@@ -313,7 +323,7 @@ function showProblems(isGone) {
   document.title = { down: "✕ ", warn: "! ", ok: "" }[sign] + "Scatter " + model.ring.cluster;
   const zones = new Set(model.nodes.map((node) => node.zone)).size,
     sum = (name) => model.groups.reduce((all, group) => all + group[name], 0);
-  const moving = model.groups.filter((group) => group.pending).length;
+  const moving = model.groups.filter((group) => group.isMoving).length;
   document.body.classList.toggle("empty", model.groups.length === 0);
   put(
     by("totals"),
@@ -343,6 +353,7 @@ function showProblems(isGone) {
           model.groups.length,
           model.nodes.length,
           replacementDelay(),
+          spaceAdvice("")[0],
         ]),
         build: () =>
           make(

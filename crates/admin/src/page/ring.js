@@ -149,8 +149,8 @@ function drawRing() {
       const state = worstOf(arc.parts),
         only = arc.parts.length === 1 ? arc.parts[0] : null;
       if (state === "gap" || state === "down") signs.push({ at: (from + until) / 2, state });
-      // Mark a pending operation even if the arc also has a more severe state.
-      if (arc.parts.some((part) => part.pending)) signs.push({ at: (from + until) / 2, state: "moving" });
+      // Mark a pending operation or a copy even if the arc also has a more severe state.
+      if (arc.parts.some((part) => part.isMoving)) signs.push({ at: (from + until) / 2, state: "moving" });
       const ids = arc.parts.map((part) => part.id),
         label = only ? (only.state === "gap" ? "Gap" : "Group " + only.id.slice(0, 8)) : arc.parts.length + " groups";
       return {

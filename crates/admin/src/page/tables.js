@@ -1,4 +1,4 @@
-// The node and group tables. Each table shows up to 100 rows, unhealthy rows first. Search and sort cover all rows.
+// The tables of teams, nodes and groups. Each shows up to 100 rows, unhealthy first. Search and sort cover all rows.
 const MAX_ROWS = 100;
 const badge = (state, word) => make("span", { class: "badge " + state }, icon(state), word);
 const code8 = (id) => make("code", { title: id }, id.slice(0, 8));
@@ -7,6 +7,7 @@ const offlineOf = (group) => group.members.filter((member) => !member.reachable)
 
 // Each column is [title, sort key, cell content, isNumber].
 const TABLES = {
+  teams: TEAM_TABLE,
   nodes: {
     all: () => model.nodes,
     words: (node) => [node.id, node.peer, "zone " + node.zone, node.zone, nodeState(node)[1], releaseOf(node)],
@@ -181,6 +182,6 @@ for (const [name, table] of Object.entries(TABLES)) {
     .querySelector("tbody")
     .addEventListener("click", (event) => {
       const row = event.target.closest("tr");
-      if (row && !event.target.closest("a") && !selected) row.querySelector("a").click();
+      if (row && !event.target.closest("a") && !selected) row.querySelector("a")?.click();
     });
 }

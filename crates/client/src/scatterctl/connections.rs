@@ -55,7 +55,8 @@ impl Connections {
 
     pub(crate) fn addresses(&self, server: Server) -> Result<Vec<Address>, Failure> {
         let default = if server == Server::Gateway { "http://127.0.0.1:8080" } else { "http://127.0.0.1:8081" };
-        Address::parse_list(self.url(server).as_deref().unwrap_or(default)).map_err(|text| Failure::new(Exit::Usage, text))
+        Address::parse_list(self.url(server).as_deref().unwrap_or(default))
+            .map_err(|text| Failure::new(Exit::Usage, text))
     }
 
     fn remote(&self, server: Server) -> Result<Remote, Failure> {

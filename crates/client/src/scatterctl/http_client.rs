@@ -28,8 +28,13 @@ struct Loaded {
 }
 
 impl HttpClient {
-    pub(crate) fn new(address: Address, credentials: ServerCredentials, connect_timeout: Option<Duration>) -> Result<Self, Failure> {
-        let loaded = Loaded { fingerprint: credentials.fingerprint(), client: build(&address, &credentials, connect_timeout)? };
+    pub(crate) fn new(
+        address: Address,
+        credentials: ServerCredentials,
+        connect_timeout: Option<Duration>,
+    ) -> Result<Self, Failure> {
+        let loaded =
+            Loaded { fingerprint: credentials.fingerprint(), client: build(&address, &credentials, connect_timeout)? };
         Ok(Self { address, credentials, connect_timeout, current: ArcSwap::from_pointee(loaded) })
     }
 
@@ -81,7 +86,11 @@ impl HttpClient {
     }
 }
 
-fn build(address: &Address, credentials: &ServerCredentials, connect_timeout: Option<Duration>) -> Result<Client, Failure> {
+fn build(
+    address: &Address,
+    credentials: &ServerCredentials,
+    connect_timeout: Option<Duration>,
+) -> Result<Client, Failure> {
     let usage = |text: String| Failure::new(Exit::Usage, text);
     let is_tls = address.base.starts_with("https:");
     // Redirects are reported instead of followed, because a redirect can turn a write into a GET. Compression is

@@ -120,7 +120,9 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Usage(usage) => usage::usage(connections, &output, usage).await,
         Command::Watch(watch) => watch::watch(&connections.gateway()?, output, watch).await,
         Command::Lock(lock) => std::process::exit(lock::lock(&connections.gateway()?, lock).await?),
-        Command::Sessions { list, command } => sessions::sessions(&connections.gateway()?, &output, list, command).await,
+        Command::Sessions { list, command } => {
+            sessions::sessions(&connections.gateway()?, &output, list, command).await
+        }
         Command::Export(export) => keys::export(&connections.gateway()?, &output, export).await,
         Command::Import(import) => keys::import(&connections.gateway()?, &output, import).await,
         Command::Backup(command) => backup::backup(connections, &output, command).await,

@@ -224,7 +224,8 @@ impl Remote {
             return Err(self.foreign(status, &headers, effect));
         }
         if let Some(encoding) = response::encoding(&headers) {
-            let text = format!("a proxy applied {encoding} encoding to the response from {}", self.http().address.shown);
+            let text =
+                format!("a proxy applied {encoding} encoding to the response from {}", self.http().address.shown);
             return Err(self.no_response_error(text, effect, Exit::Error));
         }
         let body = self.read_body(response, effect).await?;
@@ -244,7 +245,8 @@ impl Remote {
             } else {
                 ""
             };
-            let text = format!("{} {too_old}is not the {}: {}", self.http().address.shown, self.server.name(), problem.detail);
+            let text =
+                format!("{} {too_old}is not the {}: {}", self.http().address.shown, self.server.name(), problem.detail);
             Failure::new(Exit::Error, format!("{text}; {}", self.server.hint()))
         } else if is_txn && status == StatusCode::CONFLICT && problem.retryable {
             // Other transactions kept a key locked. Unlike a failed addition, this is temporary.
@@ -259,7 +261,8 @@ impl Remote {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| self.truncated_error(&error, effect))? {
             if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-                let text = format!("the response from {} exceeds {MAX_RESPONSE_BYTES} bytes", self.http().address.shown);
+                let text =
+                    format!("the response from {} exceeds {MAX_RESPONSE_BYTES} bytes", self.http().address.shown);
                 return Err(self.no_response_error(text, effect, Exit::Error));
             }
             body.extend_from_slice(&chunk);
@@ -270,8 +273,11 @@ impl Remote {
     /// Returns the error for a response that is not from Scatter.
     pub(crate) fn foreign(&self, status: StatusCode, headers: &HeaderMap, effect: Effect) -> Failure {
         let (name, description) = (self.server.name(), response::description(status, headers));
-        let text =
-            format!("{} responds but is not a Scatter {name}: {description}; {}", self.http().address.shown, self.hint());
+        let text = format!(
+            "{} responds but is not a Scatter {name}: {description}; {}",
+            self.http().address.shown,
+            self.hint()
+        );
         let exit = response::foreign_exit(status, effect);
         let failure =
             if exit == Exit::Unknown { self.no_response_error(text, effect, exit) } else { Failure::new(exit, text) };

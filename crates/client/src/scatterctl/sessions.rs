@@ -182,7 +182,9 @@ async fn holder(remote: &Remote, output: &Output, key: &OsStr) -> Result<(), Fai
     let id = response.headers.get("scatter-session").and_then(|id| session_id(id.to_str().ok()?).ok());
     let id = id.ok_or_else(|| Failure::new(Exit::NotFound, "the key exists, but is bound to no session"))?;
     let session = inspect(remote, &id).await.map_err(|failure| match failure.exit {
-        Exit::NotFound | Exit::Denied => Failure::new(failure.exit, format!("the holder is session {id}: {}", failure.text)),
+        Exit::NotFound | Exit::Denied => {
+            Failure::new(failure.exit, format!("the holder is session {id}: {}", failure.text))
+        }
         _ => failure,
     });
     let mut session = explained(remote, session).await?;

@@ -112,7 +112,8 @@ fn print_quotas(output: &Output, quotas: &[Value]) -> Result<(), Failure> {
         let used = share("bytes").max(share("keys")).map_or_else(|| "-".to_owned(), |used| format!("{used} %{full}"));
         let refusals = it["refusals"].as_object().map(|all| all.values().filter_map(Value::as_u64).sum::<u64>());
         let sizes = [prefix_of(it), size(&it["bytes"]), size(&it["limit"]["bytes"])];
-        let counts = [cell(&it["keys"]), cell(&it["limit"]["keys"]), used, cell(&it["requests"]), cell(&refusals.into())];
+        let counts =
+            [cell(&it["keys"]), cell(&it["limit"]["keys"]), used, cell(&it["requests"]), cell(&refusals.into())];
         Vec::from_iter(sizes.into_iter().chain(counts).take(columns))
     };
     output.table(&head[..columns], &Vec::from_iter(quotas.iter().map(row)))

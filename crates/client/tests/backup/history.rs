@@ -35,7 +35,8 @@ async fn lists_every_kind_of_change_and_the_value_in_the_full_backup() {
             json!({ "version": 5000, "time": time(5), "action": "expire" }),
             json!({ "version": 4000, "time": time(4), "action": "put", "bytes": 100_000, "value": large }),
             json!({ "version": 3000, "time": time(3), "action": "delete" }),
-            json!({ "version": 2000, "time": time(2), "action": "put", "bytes": 2, "value_base64": "/wA=", "meta": "m" }),
+            json!({ "version": 2000, "time": time(2), "action": "put", "bytes": 2,
+                "value_base64": "/wA=", "meta": "m" }),
             json!({ "version": 7, "time": time(0), "action": "put", "bytes": 7, "value": "USERS/1" }),
         ];
         assert_eq!(history(&setup, &format!("{target} {key}")).await, expected);

@@ -68,7 +68,8 @@ async fn usage_shows_a_team_its_own_prefixes_and_an_operator_all() {
     let partitions = json!([{ "prefix": "b/", "keys": 1, "bytes": 9, "bytes_per_second": -5 }]);
     server.reply(json!({ "prefixes": [pattern("", true)] }));
     server.reply(json!({ "quotas": [quota], "partitions": partitions, "unmeasured": ["c/"], "complete": true }));
-    server.reply(json!({ "teams": [{ "team": "a/", "requests": 70, "refusals": { "rate_limit": 2, "forbidden": 4 } }] }));
+    server
+        .reply(json!({ "teams": [{ "team": "a/", "requests": 70, "refusals": { "rate_limit": 2, "forbidden": 4 } }] }));
     let (table, warning) = server.expect(0, &["usage"], "").await;
     let rows = ["a/ 2.00 KiB 1.00 KiB 3 - 200 % (full) 70 6", "", "PARTITION SIZE KEYS GROWTH", "b/ 9 B 1 -5 B/s"];
     assert_eq!(squeezed(&table)[1..], rows);

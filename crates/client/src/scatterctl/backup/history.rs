@@ -121,7 +121,10 @@ pub(super) async fn history(output: &Output, options: History) -> Result<(), Fai
     let period = covered.map(|(start, end)| format!("from {} to {}", start.max(from), end.min(to))).unwrap_or_default();
     if versions.entries.is_empty() {
         let what = options.version.map_or_else(|| "no version".to_owned(), |version| format!("no version {version}"));
-        return Err(Failure::new(Exit::NotFound, format!("the backup has {what} of `{}` {period}", printable(key.bytes()))));
+        return Err(Failure::new(
+            Exit::NotFound,
+            format!("the backup has {what} of `{}` {period}", printable(key.bytes())),
+        ));
     }
     if output.is_json() {
         print_json(output, &versions)?;

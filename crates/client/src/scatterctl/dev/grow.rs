@@ -88,14 +88,14 @@ async fn wait_ready(dir: &ClusterDir, node: &Value, deadline: Instant) -> Result
 /// Waits until the admin server lists the nodes as alive, which takes a round of gossip and a new poll.
 async fn wait_listed(dir: &ClusterDir, admin: &str, nodes: &[Value], deadline: Instant) -> Result<(), Failure> {
     let is_secure = admin.starts_with("https:");
-    let credentials = if is_secure { super::secure::credentials(dir, "operator") } else { ServerCredentials::default() };
+    let credentials =
+        if is_secure { super::secure::credentials(dir, "operator") } else { ServerCredentials::default() };
     let address = Address::parse(admin).map_err(|why| Failure::new(Exit::Error, why))?;
     let remote = Remote::new(Server::Admin, address, &credentials, None)?;
     // The nodes work without the admin server, so its failure only ends the wait.
     while let Ok(known) = query(&remote, remote.get("/v1/nodes"), "nodes").await {
-        let is_alive = |node: &&Value| {
-            list(&known, "nodes").iter().any(|it| it["peer"] == node["peer"] && it["state"] == "alive")
-        };
+        let is_alive =
+            |node: &&Value| list(&known, "nodes").iter().any(|it| it["peer"] == node["peer"] && it["state"] == "alive");
         let Some(missing) = nodes.iter().find(|node| !is_alive(node)) else { break };
         if Instant::now() >= deadline {
             let text = format!("{} is ready, but the admin server does not list it", cell(&missing["name"]));
@@ -112,7 +112,11 @@ pub(super) fn requested(dir: &ClusterDir) -> Option<u16> {
 }
 
 /// Replies to a request with the nodes that were started, and the admin server's URL.
-pub(super) fn reply(dir: &ClusterDir, admin: Option<String>, started: Result<&[Member], Failure>) -> std::io::Result<()> {
+pub(super) fn reply(
+    dir: &ClusterDir,
+    admin: Option<String>,
+    started: Result<&[Member], Failure>,
+) -> std::io::Result<()> {
     let shown = |node: &Member| json!({ "name": node.name, "http": node.url(), "port": node.port, "peer": node.peer });
     let reply = match started {
         Ok(nodes) => json!({ "nodes": nodes.iter().map(shown).collect::<Vec<_>>(), "admin": admin }),

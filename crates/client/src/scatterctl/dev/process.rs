@@ -79,7 +79,8 @@ pub(super) async fn is_ready(dir: &ClusterDir, member: &Member) -> Result<(), St
         return Ok(());
     }
     // Consul's API needs the same feature level as snapshots. A cluster reaches it some time after it is ready.
-    let credentials = if member.is_secure { super::secure::credentials(dir, "app") } else { ServerCredentials::default() };
+    let credentials =
+        if member.is_secure { super::secure::credentials(dir, "app") } else { ServerCredentials::default() };
     let remote = Remote::new(Server::Gateway, Address::parse(&member.url())?, &credentials, Some(PROBE_TIMEOUT));
     let remote = remote.map_err(|failure| failure.text)?;
     let snapshot = remote.data_at(Method::GET, "?prefix=consul/&snapshot=true&keys_only=true");

@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn a_difference_becomes_a_problem_once_the_new_file_had_time_to_spread() {
-        let file = |server: &str, hash: &str, age_ms: u64| json!({ "server": server, "sha256": hash, "age_ms": age_ms });
+        let file =
+            |server: &str, hash: &str, age_ms: u64| json!({ "server": server, "sha256": hash, "age_ms": age_ms });
         let run = |new_ms: u64, gateway: Value| {
             let health = json!({ "auth_files": [file("node 1", "new", new_ms), file("node 2", "new", 5)] });
             let (mut findings, mut notes) = (Findings::default(), Findings::default());

@@ -43,7 +43,7 @@ pub(super) fn check(health: &Value, findings: &mut Findings) {
     }
 }
 
-/// Adds the reason why the user's gateway is not ready. The cluster cannot know, because it does not know its gateways.
+/// Adds the reason why the user's gateway is not ready. Gateways do not report that to the cluster.
 pub(super) async fn check_gateway(connections: &Connections, findings: &mut Findings) {
     // A problem of the cluster would only be reported twice.
     if ["no_ring", "no_majority", "no_leader", "not_ready"].iter().any(|kind| findings.0.contains_key(*kind)) {

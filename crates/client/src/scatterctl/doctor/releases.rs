@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub(super) const KIND: &str = "mixed_releases";
 pub(super) const HELD_KIND: &str = "held_level";
 
-/// Returns `/version` of the user's gateway, if it replies. A cluster does not know its gateways, and may have none.
+/// Returns `/version` of the user's gateway, if it replies. Gateways do not report their release to the cluster.
 pub(super) async fn gateway_version(connections: &Connections) -> Option<Value> {
     if !connections.named_servers().contains(&Server::Gateway) {
         return None;

@@ -38,7 +38,12 @@ pub(super) async fn name_largest(admin: &Remote, notes: &mut Findings) {
     let reply = match query(admin, admin.get("/v1/partitions"), "partitions").await {
         Ok(reply) => reply,
         Err(failure) if failure.exit == Exit::Unavailable => {
-            return notes.add(LARGEST_KIND, format!("the largest prefixes are not known: {}", failure.text), None, None);
+            return notes.add(
+                LARGEST_KIND,
+                format!("the largest prefixes are not known: {}", failure.text),
+                None,
+                None,
+            );
         }
         Err(_) => return,
     };

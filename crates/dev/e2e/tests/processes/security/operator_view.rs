@@ -39,7 +39,9 @@ fn operator_sees_the_usage_refusals_and_sessions_of_a_team() {
     run(&mut cluster, 0, "scatterctl put ns-shop/a b");
     reload(&mut cluster, || drop(add_user(&security, "another", "", "")));
     let admin = admin(&mut cluster).http;
-    wait::until_true("the namespace is measured", || http::metric(admin, "scatter_team_keys{team=\"ns-shop/\"}") == Some(1));
+    wait::until_true("the namespace is measured", || {
+        http::metric(admin, "scatter_team_keys{team=\"ns-shop/\"}") == Some(1)
+    });
     assert_eq!(http::metric(admin, "scatter_team_quota_keys{team=\"search/\"}"), Some(3));
     wait::until_true("the partitions are counted", || {
         http::get(admin, "/v1/partitions").is_ok_and(|reply| reply.json()["partitions"][0]["partition"] == "search")
@@ -48,7 +50,10 @@ fn operator_sees_the_usage_refusals_and_sessions_of_a_team() {
     assert!(run(&mut cluster, 0, "scatterctl sessions").contains("sessions --all"));
     assert!(run(&mut cluster, 8, "team sessions --all").contains("`sessions = true`"));
     assert!(run(&mut cluster, 0, "scatterctl sessions holder search/lock").contains("  search  "));
-    assert_eq!(run(&mut cluster, 0, "scatterctl sessions end --user search --unbound -y"), "ended 1 session of search\n");
+    assert_eq!(
+        run(&mut cluster, 0, "scatterctl sessions end --user search --unbound -y"),
+        "ended 1 session of search\n"
+    );
     run(&mut cluster, 0, "team get search/lock; scatterctl sessions end --user search -y");
     run(&mut cluster, 3, "scatterctl sessions holder search/lock");
 }
