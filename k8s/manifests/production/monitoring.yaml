@@ -263,7 +263,7 @@ spec:
           annotations:
             description: At 100 %, writes to the prefix are refused with 507. Other prefixes are not affected.
             runbook_url: http://127.0.0.1:8900/runbooks.html#quota-nearly-used
-            summary: '{{ $labels.scatter_cluster }}: {{ $labels.team }} uses {{ $value | humanizePercentage }} of its quota'
+            summary: '{{ $labels.scatter_cluster }}: {{ $labels.team }} is {{ $value | humanizePercentage }} full'
           expr: |
             max by (scatter_cluster, team) (
               scatter_team_bytes{team!="(others)"} / scatter_team_quota_bytes >= 0.8

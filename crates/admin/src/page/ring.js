@@ -223,7 +223,7 @@ function drawRing() {
   put(by("count"), count(model.groups.length));
   put(by("count-more"), model.groups.length === 1 ? "group" : "groups");
   showLegend(scale);
-  put(by("widened"), model.scale < 0.98 ? "Groups with much data are drawn wider than their ranges." : "");
+  put(by("widened"), model.scale < 0.98 ? "Groups with much data are drawn wider." : "");
 }
 
 function showLegend(scale) {
