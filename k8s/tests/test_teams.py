@@ -3,10 +3,10 @@
 import base64
 import hashlib
 import subprocess
-import tomllib
 from pathlib import Path
 
 import pytest
+import tomllib
 
 from chart import UNPROTECTED, RenderError, Values, merge_values, objects, objects_after
 from test_callers import auth_file, secrets
