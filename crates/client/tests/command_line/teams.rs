@@ -46,7 +46,8 @@ async fn a_full_prefix_ends_every_command_after_one_attempt() {
     server.next(201, "", json!({ "id": format!("{:032}", 1), "ttl_ms": 3_600_000 }).to_string());
     server.next(507, "", REFUSAL);
     server.next(204, "", "");
-    server.expect(10, &["lock", "a/1", "--", "true"], "").await;
+    let run = scatterctl(&[("SCATTER_GATEWAY", &server.url)], &["lock", "a/1", "--", "true"], b"").await;
+    assert_eq!(run.status.code(), Some(10), "{run:?}");
 }
 
 #[tokio::test]

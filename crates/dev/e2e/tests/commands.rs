@@ -181,6 +181,18 @@ fn dev_cluster_restarts_with_its_data() {
 }
 
 #[test]
+fn added_dev_nodes_are_listed_at_once() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (offset, _ports) = ports::reserve_shifted(&[7001, 7002, 7101, 7102, 8080, 8081]).expect("free ports");
+    let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, 8081 + offset));
+    let _running = dev(scratch.path(), offset, 1, &["--nodes", "1"]);
+    let data = scratch.path().join("data").display().to_string();
+    let added = scatterctl(admin, &["dev", "--add", "1", "--data", &data]);
+    let listed = scatterctl(admin, &["nodes"]);
+    assert_eq!(String::from_utf8_lossy(&listed.stdout).matches("alive").count(), 2, "{added:?} {listed:?}");
+}
+
+#[test]
 fn dev_serves_consul_only_on_request() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path();

@@ -118,14 +118,20 @@ impl Summary {
 
 pub(super) async fn list(remote: &Remote, output: &Output, options: List) -> Result<(), Failure> {
     if options == List::default() {
-        print_sessions(output, Pages::own(remote), false).await?;
-        if let Some(hint) = hint_about_others(remote).await {
+        if print_sessions(output, Pages::own(remote), false).await?
+            && !output.is_json()
+            && let Some(hint) = hint_about_others(remote).await
+        {
             print_stderr(&format!("this list has only your own sessions; {hint}"));
         }
         return Ok(());
     }
     let pages = Pages::of(remote, options.user.as_deref());
-    if options.summary { print_summary(output, pages).await } else { print_sessions(output, pages, true).await }
+    if options.summary {
+        print_summary(output, pages).await
+    } else {
+        print_sessions(output, pages, true).await.map(drop)
+    }
 }
 
 /// Returns how the user could see the sessions of others, unless authentication is off.
@@ -138,24 +144,24 @@ async fn hint_about_others(remote: &Remote) -> Option<&'static str> {
     })
 }
 
-async fn print_sessions(output: &Output, mut pages: Pages<'_>, has_users: bool) -> Result<(), Failure> {
+/// Returns false if the reader has closed standard output.
+async fn print_sessions(output: &Output, mut pages: Pages<'_>, has_users: bool) -> Result<bool, Failure> {
     let (mut sessions, mut has_begun) = (Vec::new(), false);
     while let Some(page) = pages.next().await? {
         sessions.extend(page);
         if sessions.len() >= ROWS_ALIGNED || (!pages.has_more() && !sessions.is_empty()) {
             if !output.write_if_open(format_rows(output, &sessions, has_begun, has_users).as_bytes())? {
-                return Ok(());
+                return Ok(false);
             }
             (sessions, has_begun) = (Vec::new(), true);
         }
     }
     if output.is_json() {
-        return if has_begun { output.line("\n  ]\n}") } else { output.json(&json!({ "sessions": [] })) };
-    }
-    if !has_begun {
+        if has_begun { output.line("\n  ]\n}") } else { output.json(&json!({ "sessions": [] })) }?;
+    } else if !has_begun {
         print_stderr("no sessions");
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Formats the next part of a listing. The first part starts with the table's header or opens the JSON document.
