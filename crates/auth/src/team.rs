@@ -9,9 +9,9 @@ use crate::token;
 use crate::user::ANYONE;
 use scatter_tls::FileError;
 use scatter_tls::issue::write;
+use serde_json::Value;
 use std::fs::File;
 use std::path::Path;
-use toml::Value;
 
 const MAX_NAME_BYTES: usize = 64;
 
@@ -58,6 +58,7 @@ impl Team {
     }
 
     fn appended_to(&self, text: &str, token_line: &str) -> Result<String, String> {
+        // A JSON string is also a valid TOML string and key.
         let (name, prefix) = (&self.name, Value::from(self.prefix.as_str()));
         let field = |key: &str, value: Option<String>| value.map(|it| format!("{key} = {it}\n")).unwrap_or_default();
         let number = |key: &str, value: Option<u64>| field(key, value.map(|it| it.to_string()));

@@ -72,6 +72,7 @@ pub(super) fn schemas() -> [(&'static str, Value); 2] {
                 "description": "With the permission `sessions`: the owner, or null for an anonymous client.",
             },
             "name": text("With the permission `sessions`: the name of a session from the Consul port."),
+            "consul": boolean("With the permission `sessions`: present and true if the Consul port created it."),
             "permanent": boolean("With the permission `sessions`: present and true if the session never expires."),
         },
     });

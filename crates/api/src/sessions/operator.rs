@@ -84,6 +84,9 @@ impl<B: Backend> Operator<'_, B> {
                 if let Some(name) = note["name"].as_str().filter(|name| !name.is_empty()) {
                     row["name"] = name.into();
                 }
+                if note.is_object() {
+                    row["consul"] = true.into();
+                }
                 if details.is_permanent {
                     row["permanent"] = true.into();
                 }

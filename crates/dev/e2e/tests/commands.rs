@@ -212,6 +212,18 @@ fn dev_serves_consul_only_on_request() {
     assert_eq!(put.call(consul).expect("a reply").text().trim(), "true");
     let gateway = SocketAddr::from((Ipv4Addr::LOCALHOST, 8080 + offset));
     assert_eq!(get_with_retries(gateway, "consul/greeting"), Some(b"hello".to_vec()));
+
+    // A leaked session of Consul is unbound, although its description is bound to it.
+    let create = || http::Request::new("PUT", "/v1/session/create").call(consul).expect("a reply").json();
+    let [holder, _leaked] = [create(), create()];
+    let acquire = format!("/v1/kv/lock?acquire={}", holder["ID"].as_str().expect("an ID"));
+    assert_eq!(http::Request::new("PUT", &acquire).call(consul).expect("a reply").text().trim(), "true");
+    let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, 8081 + offset));
+    let sessions =
+        |line: &[&str]| scatterctl(admin, &[&["sessions", "--gateway", &gateway.to_string()], line].concat());
+    let ended = sessions(&["end", "--user", "(anonymous)", "--unbound", "--yes"]);
+    assert_eq!(String::from_utf8_lossy(&ended.stdout), "ended 1 session of (anonymous)\n", "{ended:?}");
+    assert!(sessions(&["holder", "consul/lock"]).status.success());
 }
 
 #[test]

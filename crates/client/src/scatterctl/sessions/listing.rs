@@ -83,11 +83,16 @@ impl<'a> Pages<'a> {
 #[derive(Clone, Copy, Default, Serialize)]
 pub(crate) struct Count {
     pub(crate) sessions: u64,
-    /// The sessions without bindings. A leak consists of these.
+    /// The sessions that have bound no key of their user. A leak consists of these.
     pub(crate) unbound: u64,
     /// The sessions without a TTL.
     permanent: u64,
     bindings: u64,
+}
+
+/// The Consul port binds its own description to each of its sessions.
+fn is_unbound(session: &Value) -> bool {
+    session["bindings"].as_u64().is_some_and(|bindings| bindings <= u64::from(session["consul"] == true))
 }
 
 /// Counts sessions by user.
@@ -102,7 +107,7 @@ impl Summary {
             let count = self.0.entry(if has_room { user } else { OTHERS }.to_owned()).or_default();
             let bindings = session["bindings"].as_u64().unwrap_or(0);
             count.sessions += 1;
-            count.unbound += u64::from(bindings == 0);
+            count.unbound += u64::from(is_unbound(session));
             count.permanent += u64::from(session["permanent"] == true);
             count.bindings = count.bindings.saturating_add(bindings);
         }
@@ -203,7 +208,7 @@ pub(super) async fn end_all(
     only_unbound: bool,
     is_confirmed: bool,
 ) -> Result<(), Failure> {
-    let is_selected = |session: &&Value| !only_unbound || session["bindings"] == 0;
+    let is_selected = |session: &&Value| !only_unbound || is_unbound(session);
     if !is_confirmed {
         let (mut pages, mut count) = (Pages::of(remote, Some(user)), 0);
         while let Some(page) = pages.next().await? {
