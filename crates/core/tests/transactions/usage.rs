@@ -162,9 +162,10 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let name = || prop::sample::select(&KEYS[..]);
+    let names = prop::sample::subsequence(&KEYS[..], 1..4);
     let purpose = prop::sample::select(&[Purpose::Report, Purpose::Quota][..]);
     prop_oneof![
-        8 => (prop::sample::subsequence(&KEYS[..], 1..4), 0..7u8, 0..20usize).prop_map(|(a, b, c)| Step::Write(a, b, c)),
+        8 => (names, 0..7u8, 0..20usize).prop_map(|(names, kind, length)| Step::Write(names, kind, length)),
         1 => Just(Step::Expire),
         1 => Just(Step::EndSession),
         2 => name().prop_map(Step::Split),
@@ -242,8 +243,8 @@ proptest! {
             node.finish_counts();
             prop_assert_eq!(sum(&node.ask(prefix, Purpose::Report)), (node.total(prefix), true));
         }
-        let listed = node.census("", 3).0.into_iter().map(|it| (it.partition, Totals { keys: it.keys, bytes: it.bytes }));
-        let mut listed: Vec<_> = listed.collect();
+        let entry = |it: PartitionUsage| (it.partition, Totals { keys: it.keys, bytes: it.bytes });
+        let mut listed: Vec<_> = node.census("", 3).0.into_iter().map(entry).collect();
         listed.sort_by_key(|(name, _)| name.clone());
         let expected = ["a", "b", "c"].map(|name| (name.into(), node.total(name)));
         prop_assert_eq!(listed, Vec::from_iter(expected.into_iter().filter(|(_, totals)| totals.keys > 0)));

@@ -42,7 +42,8 @@ impl RecordQuery {
     pub fn of_transaction(transaction: &Transaction, idempotency_key: Bytes) -> Option<Self> {
         let key = transaction.anchor().filter(|_| !transaction.is_read_only())?.clone();
         let mut actions = transaction.then.iter().chain(&transaction.otherwise);
-        let is_extended_put = matches!(actions.next(), Some((at, Action::BoundPut { .. } | Action::ExtendedPut { .. })) if *at == key)
+        let is_put = |action: &Action| matches!(action, Action::BoundPut { .. } | Action::ExtendedPut { .. });
+        let is_extended_put = actions.next().is_some_and(|(at, action)| *at == key && is_put(action))
             && actions.next().is_none()
             && transaction.conditions.iter().all(|(at, _)| *at == key);
         Some(Self { key, method: Self::TRANSACTION, idempotency_key, is_extended_put })
