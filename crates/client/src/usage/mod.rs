@@ -75,8 +75,8 @@ impl Client {
     }
 
     /// Like [`Self::usage`], for a server that measures a configured prefix repeatedly. All voters keep the counts, and
-    /// overload does not shed the call, so the caller must limit its concurrency. The certificate needs `status`, or
-    /// permission to read all keys.
+    /// overload does not shed the call, so the caller must limit its concurrency. Nodes treat the call like
+    /// [`Self::usage`] unless the certificate has `status`, or permission to read all keys.
     pub async fn usage_for_quota(&self, prefix: &[u8], timeout: Option<Duration>) -> Result<Usage, UsageError> {
         self.measure(prefix, Purpose::Quota, timeout).await
     }
@@ -111,7 +111,8 @@ impl Client {
     }
 
     /// Returns the `limit` largest and the `limit` fastest-growing partitions in one list, the largest first. `limit`
-    /// is 1 to 2,000. Only partitions whose names begin with `starts_with` are considered.
+    /// is 1 to 2,000. Only partitions whose names begin with `starts_with` are considered, and only keys with a
+    /// slash.
     ///
     /// The numbers are approximate. Nodes reuse a count for at least a second, and an expensive one for up to five
     /// minutes. The certificate needs `status`, or permission to read all keys.

@@ -2,6 +2,8 @@
 //!
 //! The keys of a partition are adjacent, so one scan measures them all in bounded memory. The scan skips a partition
 //! that dominates the group, and assigns it whatever the group's counters have beyond the other partitions.
+//!
+//! A key without a slash is never listed, because the result goes to users who may not list keys.
 
 use super::records::read_records;
 use super::sizes::{KeySize, RECORD_BYTES, SizeScan};
@@ -18,6 +20,7 @@ const SKIP_FROM_BYTES: u64 = 8 << 20;
 /// The share of one partition.
 #[derive(Default, Debug)]
 struct Share {
+    /// The partition's name with its slash, or a whole key without one.
     name: Vec<u8>,
     totals: Totals,
     /// The bytes, each weighted by its age, per second.
@@ -26,10 +29,12 @@ struct Share {
 }
 
 impl Share {
-    fn usage(&self) -> PartitionUsage {
-        let partition = Bytes::copy_from_slice(&self.name[..self.name.len().min(MAX_NAME_BYTES)]);
+    /// Returns `None` for a share that may not be listed.
+    fn usage(&self, starts_with: &[u8]) -> Option<PartitionUsage> {
+        let name = self.name.strip_suffix(b"/").filter(|name| name.starts_with(starts_with))?;
+        let partition = Bytes::copy_from_slice(&name[..name.len().min(MAX_NAME_BYTES)]);
         let Totals { keys, bytes } = self.totals.non_negative();
-        PartitionUsage { partition, keys, bytes, bytes_per_second: self.growth.round() as i64 }
+        Some(PartitionUsage { partition, keys, bytes, bytes_per_second: self.growth.round() as i64 })
     }
 }
 
@@ -49,7 +54,7 @@ struct Ranking {
 
 impl Ranking {
     fn add(&mut self, size: &KeySize<'_>, now: LogTime) {
-        let name = size.key.split(|byte| *byte == b'/').next().unwrap_or_default();
+        let name = size.key.split_inclusive(|byte| *byte == b'/').next().unwrap_or_default();
         if name != self.current.name {
             let ended = self.end_partition();
             match self.first {
@@ -75,7 +80,7 @@ impl Ranking {
         self.rest.totals = self.rest.totals.minus(ended.totals);
         // The other partitions' overwrites count as growth, so they must not make this one shrink.
         self.rest.growth = (self.rest.growth - ended.growth).max(self.rest.growth.min(0.0));
-        ended.name.starts_with(&self.starts_with).then(|| ended.usage())
+        ended.usage(&self.starts_with)
     }
 }
 
@@ -133,20 +138,20 @@ impl<V: Read> Census<V> {
             // The skipped partition can continue in another tablet.
             tries_skip = match has_skipped {
                 true => current.name == rest.name,
+                false if !current.name.ends_with(b"/") => false,
                 false => cost >= *skip_from_bytes && !std::mem::replace(&mut current.has_tried_skip, true),
             };
             if tries_skip { Visit::Stop } else { Visit::Continue }
         })?;
-        if tries_skip && scan.skip_dominant_partition() {
+        if tries_skip && scan.skip_partition(ranking.has_skipped) {
             (ranking.has_skipped, ranking.rest.name) = (true, ranking.current.name.clone());
         }
         if !scan.is_done() {
             return Ok(None);
         }
         let last = ranking.end_partition();
-        let is_rest_listed = ranking.has_skipped && ranking.rest.name.starts_with(&ranking.starts_with);
         let mut listed = top(std::mem::take(&mut ranking.listed), ranking.limit);
-        listed.extend(ranking.first.take().into_iter().chain(last).chain(is_rest_listed.then(|| ranking.rest.usage())));
+        listed.extend(ranking.first.take().into_iter().chain(last).chain(ranking.rest.usage(&ranking.starts_with)));
         Ok(Some(listed))
     }
 }

@@ -91,15 +91,15 @@ impl<V: Read> SizeScan<V> {
         })
     }
 
-    /// Skips the rest of the partition at which [`Self::read`] has just been stopped, unless the store estimates that
-    /// other partitions have most of the remaining data. Returns true if it has skipped.
-    pub(super) fn skip_dominant_partition(&mut self) -> bool {
+    /// Skips the rest of the partition at which [`Self::read`] has just been stopped, if it is dominant. Unless that
+    /// is known, the store estimates whether it has most of the tablet's remaining data. Returns true after a skip.
+    pub(super) fn skip_partition(&mut self, is_known_dominant: bool) -> bool {
         let Some((start, end, _)) = self.spans.front_mut() else { return false };
         // No key of the partition has this many high bytes after its hash.
         let after = [&start[..KEYSPACE_PREFIX + HASH_BYTES], &[u8::MAX; crate::ring::MAX_KEY_BYTES + 1]].concat();
         let after = after.min(end.clone());
-        let sizes = self.view.size_between(start, &after).zip(self.view.size_between(&after, end));
-        let is_dominant = sizes.is_none_or(|(own, others)| own >= others);
+        let sizes = || self.view.size_between(start, &after).zip(self.view.size_between(&after, end));
+        let is_dominant = is_known_dominant || sizes().is_none_or(|(own, others)| own >= others);
         if is_dominant {
             *start = after;
             self.spans.retain(|(start, end, _)| start < end);

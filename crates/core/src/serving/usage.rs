@@ -14,8 +14,14 @@ use crate::usage::{Estimate, GroupUsage, Prefix, Purpose, Totals, UsageQuery};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The maximum number of a node's tallies for quotas. Further prefixes are refused.
+/// The maximum number of a node's tallies for quotas. A further prefix replaces idle ones, or is refused.
 const MAX_QUOTA_TALLIES: usize = 16_384;
+
+/// The time without a query after which a quota's tally is idle. A standby gets its queries more often.
+const IDLE_AFTER: Duration = STANDBY_INTERVAL.saturating_mul(2);
+
+/// The least time between two searches for idle tallies.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of a node's tallies for reports. A further prefix evicts the least recently used one.
 pub const MAX_REPORT_TALLIES: usize = 1_024;
@@ -99,6 +105,7 @@ pub struct UsageMeter {
     running: [usize; 2],
     last_id: u64,
     next_sweep: Option<Instant>,
+    next_eviction: Instant,
 }
 
 impl UsageMeter {
@@ -169,7 +176,14 @@ impl UsageMeter {
         // A split can leave more tallies than the limit.
         while applier.machines_mut().map(|it| it.tallies.of(class).len()).sum::<usize>() >= max_tallies(class) {
             if class == UsageClass::Quota {
-                return Err(UsageRefusal::Full);
+                if now < self.next_eviction {
+                    return Err(UsageRefusal::Full);
+                }
+                self.next_eviction = now.after(EVICTION_INTERVAL);
+                for machine in applier.machines_mut() {
+                    machine.tallies.retain(|of, _, tally| of != class || now.since(tally.asked_at) < IDLE_AFTER);
+                }
+                continue;
             }
             let oldest = applier.machines_mut().filter_map(|machine| {
                 let (prefix, tally) = machine.tallies.of(class).iter().min_by_key(|(_, tally)| tally.asked_at)?;

@@ -4,6 +4,7 @@ use crate::transactions::coordination::sessions::{end, try_create};
 use crate::transactions::expiry::{advance, expire};
 use crate::transactions::fixtures::{add, extended, put};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
+use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
 use scatter_core::attributes::{Lifetime, OnEnd};
@@ -16,10 +17,11 @@ use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::serving::{MAX_REPORT_TALLIES, PrefixCount, UsageMeter, UsageRefusal};
 use scatter_core::session::SessionId;
 use scatter_core::store::map::{Fault, MapView};
-use scatter_core::store::{Store, StoreError};
+use scatter_core::store::{Read, Store, StoreError, Visit};
 use scatter_core::txn::{Action, Routes, Transaction};
 use scatter_core::types::{FeatureLevel, GroupId, Version};
 use scatter_core::usage::{GroupUsage, PartitionQuery, PartitionUsage, Prefix, Purpose, Totals, UsageQuery, sum, top};
+use std::cell::Cell;
 use std::time::Duration;
 
 const PREFIXES: [&str; 3] = ["a/", "a/x/", "b/"];
@@ -246,7 +248,7 @@ proptest! {
         let entry = |it: PartitionUsage| (it.partition, Totals { keys: it.keys, bytes: it.bytes });
         let mut listed: Vec<_> = node.census("", 3).0.into_iter().map(entry).collect();
         listed.sort_by_key(|(name, _)| name.clone());
-        let expected = ["a", "b", "c"].map(|name| (name.into(), node.total(name)));
+        let expected = ["a", "b", "c"].map(|name| (name.into(), node.total(&format!("{name}/"))));
         prop_assert_eq!(listed, Vec::from_iter(expected.into_iter().filter(|(_, totals)| totals.keys > 0)));
     }
 }
@@ -330,6 +332,20 @@ fn reports_neither_evict_nor_delay_quotas() {
 }
 
 #[test]
+fn idle_quotas_make_room_at_the_limit() {
+    let mut node = Node::filled();
+    let mut names = (0..).map(|number| format!("other/{number}/"));
+    let refusal = names.find_map(|name| node.ask_group(FIRST, &name, Purpose::Quota).err());
+    assert_eq!(refusal, Some(UsageRefusal::Full));
+    let mut ask_after = |seconds, prefix| {
+        node.ring.now = node.ring.now.after(Duration::from_secs(seconds));
+        node.ask_group(FIRST, prefix, Purpose::Quota).map(|usage| usage.is_known())
+    };
+    assert_eq!((ask_after(45, "a/"), ask_after(0, "b/")), (Ok(true), Err(UsageRefusal::Full)));
+    assert_eq!((ask_after(45, "b/"), ask_after(0, "a/")), (Ok(false), Ok(true)));
+}
+
+#[test]
 fn standbys_are_renewed_and_unused_tallies_end() {
     assert_eq!(Node::new().meter.deadline(), None);
     let mut node = Node::filled();
@@ -367,7 +383,7 @@ fn census_takes_a_dominant_partition_from_the_counters() {
     let check = |node: &Node, max_slices| {
         let (listed, slices) = node.census("", 2);
         let sizes: Vec<_> = listed.iter().map(|it| (&it.partition[..], it.keys, it.bytes)).collect();
-        assert_eq!(sizes, [(&b"big"[..], 40, 40 << 20), (b"a", 9, node.total("a").bytes)]);
+        assert_eq!(sizes, [(&b"big"[..], 40, 40 << 20), (b"a", 8, node.total("a/").bytes)]);
         assert!(slices <= max_slices, "{slices}");
     };
     check(&node, 4);
@@ -375,4 +391,44 @@ fn census_takes_a_dominant_partition_from_the_counters() {
     node.ring.split(&key("big/49"));
     node.recount();
     check(&node, 4);
+}
+
+#[test]
+fn census_names_no_key_without_a_slash() {
+    let mut node = Node::filled();
+    node.write(&["secret"], put(vec![0; 1_000]));
+    assert_eq!(Vec::from_iter(node.census("", 9).0.into_iter().map(|it| it.partition)), ["a", "b", "c"]);
+}
+
+/// A view whose size estimates make only the first examined span dominant.
+struct DominantOnce(MapView, Cell<u64>);
+
+impl Read for DominantOnce {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.0.get(key)
+    }
+
+    fn size_between(&self, _: &[u8], _: &[u8]) -> Option<u64> {
+        Some(self.1.replace(self.1.get() + 1).saturating_sub(1))
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
+        self.0.scan(start, end, visit)
+    }
+}
+
+#[test]
+fn census_skips_a_dominant_partition_in_every_tablet() {
+    let mut node = Node::filled();
+    (10..20).for_each(|number| node.write(&[&format!("big/{number}")], put(vec![0; (1 << 20) - 6])));
+    (50..90).for_each(|number| node.write(&[&format!("big/{number}")], put("")));
+    node.ring.split(&key("big/50"));
+    node.reinstall(SECOND);
+    node.ring.merge(SECOND);
+    node.recount();
+    let query = PartitionQuery { at: Position::first(), starts_with: "big".into(), limit: 1 };
+    let (view, now) = (DominantOnce(node.ring.store.view(), Cell::new(0)), node.ring.state(FIRST).log_time);
+    let mut census = Census::start(view, FIRST, &query, now, 0.0).unwrap().unwrap();
+    let listed = (0..6).find_map(|_| census.advance(SLICE_BYTES).unwrap()).expect("a result within six slices");
+    assert_eq!(Vec::from_iter(listed.iter().map(|it| it.keys)), [50]);
 }

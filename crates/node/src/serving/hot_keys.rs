@@ -68,7 +68,8 @@ impl HotKeys {
         }
     }
 
-    /// Returns the hottest partitions and the hottest keys in `range`, or `None` for a quiet replica.
+    /// Returns the hottest partitions and the hottest keys in `range`, or `None` for a quiet replica. A key without a
+    /// slash counts for no partition, whose name would disclose the key.
     #[must_use]
     pub fn hottest(&self, range: &KeyRange) -> Option<[Vec<HotName>; 2]> {
         let mut samples = self.is_busy.load(Ordering::Relaxed).then(|| self.samples.lock().clone())?;
@@ -76,10 +77,10 @@ impl HotKeys {
         for samples in &mut samples {
             samples.retain(|(at, key)| Some(*at) >= oldest && range.contains(&key.position()));
         }
-        let rank = |name: fn(&Key) -> &[u8]| {
+        let rank = |name: fn(&Key) -> Option<&[u8]>| {
             let mut counts = BTreeMap::<&[u8], [usize; 2]>::new();
             for (kind, samples) in samples.iter().enumerate().filter(|(_, samples)| samples.len() >= MIN_SAMPLES) {
-                samples.iter().for_each(|(_, key)| counts.entry(name(key)).or_default()[kind] += 1);
+                samples.iter().filter_map(|(_, key)| name(key)).for_each(|it| counts.entry(it).or_default()[kind] += 1);
             }
             let shares = |counts: [usize; 2]| [0, 1].map(|at| (counts[at] * 1000 / samples[at].len().max(1)) as u32);
             let mut hot: Vec<_> = counts.into_iter().map(|(name, counts)| (name, shares(counts))).collect();
@@ -87,7 +88,7 @@ impl HotKeys {
             hot.sort_by_key(|(_, [reads, writes])| Reverse(*reads.max(writes)));
             hot.into_iter().take(MAX_HOT).map(|(name, shares)| (name.to_vec(), shares)).collect()
         };
-        Some([rank(Key::partition), rank(|key| key.bytes())])
+        Some([rank(|key| key.bytes().contains(&b'/').then(|| key.partition())), rank(|key| Some(key.bytes()))])
     }
 }
 

@@ -1,7 +1,7 @@
 //! The permissions required for requests on the peer port. A node checks these permissions against the connection's
 //! certificate, because it does not know a gateway's users.
 
-use scatter_auth::{AdminOperation, Keys, Permission, RequiresPermissions};
+use scatter_auth::{AdminOperation, Caller, Keys, Permission, RequiresPermissions};
 use scatter_core::check::CheckStep;
 use scatter_core::codec::Decode as _;
 use scatter_core::command::Command;
@@ -30,6 +30,18 @@ impl RequiresPermissions for PeerPortRequest {
     fn check_permissions<E>(&self, mut need: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
         let ClientRequest { id: _, budget_ms: _, hops: _, body } = &self.0;
         needs(body, &mut need)
+    }
+}
+
+/// Turns a quota's measurement into a report if the caller may not use the capacity that is reserved for quotas. A
+/// gateway with a limited certificate can thus still enforce the quotas of its prefixes.
+pub(super) fn limit_purpose(body: &mut ClientBody, caller: &Caller) {
+    match body {
+        ClientBody::Traced { request } => limit_purpose(&mut request.body, caller),
+        ClientBody::Usage { query } if overview_needs(&mut |it| caller.may(it).then_some(()).ok_or(())).is_err() => {
+            query.purpose = Purpose::Report;
+        }
+        _ => {}
     }
 }
 

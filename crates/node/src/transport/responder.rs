@@ -4,6 +4,7 @@
 //! flow control *window* therefore limits the total size of the unsent values. If the window is full, a read releases
 //! its value from memory and waits until earlier values have been sent. Small replies bypass the window.
 
+use super::permissions::limit_purpose;
 use super::{Inner, PeerPortRequest, TransportConfig, TransportMetrics};
 use crate::admission::Origin;
 use crate::events::plain_lock_wait;
@@ -352,7 +353,7 @@ impl Client {
         state.awake = true;
         drop(state);
         let mut batch = Vec::with_capacity(requests.len());
-        for request in requests {
+        for mut request in requests {
             self.busiest.on_request(caller);
             // Add 1 ms, because clients round their remaining time down.
             let timeout = Duration::from_millis(u64::from(request.budget_ms) + 1);
@@ -377,6 +378,7 @@ impl Client {
                 responder.send(ReplyBody::refused(Refusal::Overloaded));
                 continue;
             }
+            limit_purpose(&mut request.body, caller);
             match caller.authorize(PeerPortRequest(request)) {
                 Ok(request) => batch.push(IncomingRequest { request, responder }),
                 Err(refusal) => {

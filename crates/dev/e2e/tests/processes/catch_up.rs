@@ -1,4 +1,4 @@
-//! Readiness of a restarted node that has missed many writes.
+//! The readiness and the status of a node that has missed many writes.
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, put_with_retries};
 use scatter_e2e::http;
@@ -50,4 +50,22 @@ fn restarted_node_is_unready_until_caught_up() {
         let ready = http::get(node.http, "/readyz").expect("a reply");
         assert!(ready.status == 200 || !ready.text().contains("is catching up"), "{}", ready.text());
     }
+}
+
+#[test]
+fn status_shows_the_progress_of_a_copy() {
+    let mut cluster = Cluster::start_with(1, &SLOW_CATCH_UP);
+    let keys = Vec::from_iter((0..WRITES).map(|number| format!("key-{number}")));
+    keys.iter().for_each(|key| drop(put_with_retries(cluster.nodes[0].http, key, &vec![0; VALUE_BYTES])));
+    let size: u64 = keys.iter().map(|key| (key.len() + VALUE_BYTES) as u64).sum();
+    let added = cluster.push_node(&[]);
+    cluster.nodes[added].start();
+    let mut copies = Vec::new();
+    wait::until_true("the copy has ended", || {
+        let replica = cluster.nodes[added].status()["replicas"][0].clone();
+        copies.extend(replica["copy"]["copied_bytes"].as_u64().zip(replica["copy"]["total_bytes"].as_u64()));
+        replica["keys"] == WRITES && replica["copy"].is_null()
+    });
+    assert!(copies.iter().all(|(_, total)| *total == size), "{copies:?}");
+    assert!(copies.iter().any(|(copied, _)| (1..size).contains(copied)), "{copies:?}");
 }

@@ -1,11 +1,11 @@
 //! No route reveals a key, a value or a session beyond the caller's role, not even within an ID, cursor or error.
 
-use super::{add_user, admin, gateway};
+use super::{add_user, admin, gateway, send};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_core::ring::{Key, Position};
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries, text};
-use scatter_e2e::http::{self, Credentials, Request};
+use scatter_e2e::http::{self, Connection, Credentials, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::sessions::Session;
 use scatter_e2e::wait;
@@ -137,6 +137,30 @@ fn routes(server: SocketAddr) -> Vec<(String, String)> {
         routes.extend(operations.map(|(method, _)| (method.to_uppercase(), path.clone())));
     }
     routes
+}
+
+#[test]
+fn status_names_only_the_hot_keys_that_the_user_may_read() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let watcher = add_user(&security, "watcher", "status = true\nread = ['open/']", "");
+    cluster.start_all();
+    let (node, keys) = (cluster.nodes[0].http, ["open/1", "closed/canary", "canary"]);
+    for key in keys {
+        put_with_retries(node, key, b"1");
+    }
+    let (mut connection, mut status) = (Connection::new(node), serde_json::Value::Null);
+    wait::until_true("the sample has all three keys", || {
+        for key in keys.iter().cycle().take(300) {
+            connection.call(Request::new("GET", &format!("/v1/kv/{key}"))).expect("a reply");
+        }
+        status = send(&watcher, node, "GET", "/v1/status").json();
+        let partitions = status["replicas"][0]["hot"]["partitions"].as_array().into_iter().flatten();
+        let named = partitions.filter(|it| it["name"] == "open" || it["name"] == "closed");
+        let shares: Vec<u64> = named.filter_map(|it| it["read_permille"].as_u64()).collect();
+        shares.len() == 2 && shares.iter().sum::<u64>() < 900
+    });
+    let hot = &status["replicas"][0]["hot"];
+    assert!(hot["keys"][0]["name"] == "open/1" && !status.to_string().contains("canary"), "{hot}");
 }
 
 /// Returns the status and the whole text of a response. A watch is read until it is live.

@@ -262,8 +262,13 @@ fn node_authorizes_requests_by_certificate() {
     };
     let query = Box::new(PartitionQuery { at: Position::first(), starts_with: "".into(), limit: 1 });
     let overviews =
-        vec![usage(b"private/", Purpose::Report), usage(b"public/", Purpose::Quota), ClientBody::Partitions { query }];
+        vec![usage(b"private/", Purpose::Report), usage(b"private/", Purpose::Quota), ClientBody::Partitions { query }];
     assert!(!send("edge", vec![usage(b"public/", Purpose::Report)]).iter().any(is_forbidden));
+    // A gateway with a limited certificate can enforce its quotas, but has only the budget of reports.
+    for (stem, is_quota) in [("edge", false), ("gateway", true)] {
+        let replies = send(stem, vec![usage(b"public/", Purpose::Quota)]);
+        assert!(matches!(&replies[0], ReplyBody::Usage { usage } if usage.needs_standby == is_quota), "{replies:?}");
+    }
     for (requests, users) in [
         (overviews, &["archiver", "powerful", "admin"][..]),
         (requests_for_backups(), &["archiver"]),
