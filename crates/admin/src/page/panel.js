@@ -291,7 +291,7 @@ function showArc(name) {
         make(
           "p",
           { class: "faint" },
-          "Too small to draw separately: " + percent(parts.reduce((sum, part) => sum + part.width, 0)) + " of the ring.",
+          `Too small to draw separately: ${percent(parts.reduce((sum, part) => sum + part.width, 0))} of the ring.`,
         ),
       holes.length > 0 &&
         make(
