@@ -7,7 +7,9 @@ const model = {
   node: new Map(),
   health: new Map(),
   problems: [],
+  teams: [],
   at: 0,
+  scale: 1,
 };
 // The offset of the admin server's clock from the browser's clock. All displayed times use the server's clock.
 let clockOffset = 0;
@@ -52,6 +54,8 @@ function updateModel(ring, nodes) {
   }
   model.nodes = noContact && nodes.length === 0 ? model.nodes : nodes;
   model.node = new Map(model.nodes.map((node) => [node.id, node]));
+  const copies = model.nodes.flatMap((node) => node.replicas.filter((replica) => replica.copy)),
+    copying = new Set(copies.map((replica) => replica.group));
   const hosts = new Map();
   for (const node of model.nodes) {
     node.host = node.peer.replace(/:\d+$/, "");
@@ -70,6 +74,7 @@ function updateModel(ring, nodes) {
     if (before && !group.members.some((member) => member.reachable))
       [group.keys, group.bytes] = [before.keys, before.bytes];
     group.problems = of.get(group.id) || [];
+    group.isMoving = Boolean(group.pending) || copying.has(group.id);
     group.from = share(group.range.start);
     group.width = width(group.range);
     const kind = group.problems.length && KINDS.find((kind) => group.problems.some((problem) => problem.kind === kind));
@@ -77,8 +82,8 @@ function updateModel(ring, nodes) {
       ? ["note", "unknown"]
       : kind
         ? CONDITIONS[kind]
-        : group.pending
-          ? ["moving", "moving"]
+        : group.isMoving
+          ? ["moving", group.pending ? "moving" : "copying"]
           : ["ok", "healthy"];
     for (const member of group.members) {
       const node = model.node.get(member.node);
@@ -90,6 +95,21 @@ function updateModel(ring, nodes) {
     return group;
   });
   model.group = new Map(model.groups.map((group) => [group.id, group]));
+  layOut(model.groups);
+}
+// A group is drawn at least this fraction as wide as its share of the data, because a large partition has no width.
+const DATA_WIDTH = 0.25;
+// Sets each group's place in the ring diagram. Widened groups shrink all others by the factor `model.scale`.
+/** @type {(groups: {from: number, width: number, bytes: number, drawn?: object}[]) => void} */
+function layOut(groups) {
+  const total = groups.reduce((sum, group) => sum + group.bytes, 0) || 1,
+    extras = groups.map((group) => Math.max(0, (DATA_WIDTH * group.bytes) / total - group.width));
+  model.scale = 1 / extras.reduce((sum, extra) => sum + extra, 1);
+  let shift = 0;
+  for (const [index, group] of groups.entries()) {
+    group.drawn = { from: (group.from + shift) * model.scale, width: (group.width + extras[index]) * model.scale };
+    shift += extras[index];
+  }
 }
 
 const neighbour = (group, step) => model.groups[(group.index + step + model.groups.length) % model.groups.length];

@@ -21,6 +21,7 @@ mod drain;
 mod duration;
 mod error;
 mod escape;
+mod help;
 mod http_client;
 mod keys;
 mod load;
@@ -40,10 +41,11 @@ mod sessions;
 mod signals;
 mod trace;
 mod txn;
+mod usage;
 mod watch;
 
 use arguments::{Arguments, Command};
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 use error::{Exit, Failure};
 use output::Output;
 use std::process::ExitCode;
@@ -67,7 +69,7 @@ fn main() -> ExitCode {
     if let Some(result) = lock::run_if_helper() {
         return result.map_or_else(|error| fail(&error.into()), |()| ExitCode::SUCCESS);
     }
-    let arguments = match Arguments::try_parse() {
+    let arguments = match help::parse(&Vec::from_iter(std::env::args_os())) {
         Ok(arguments) => arguments,
         Err(message) => return print_clap_message(&message),
     };
@@ -115,9 +117,12 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Txn(txn) => txn::txn(&connections.gateway()?, &output, txn).await,
         Command::Scan(scan) => keys::scan(&connections.gateway()?, &output, scan).await,
         Command::Du(du) => keys::du(&connections.gateway()?, &output, du).await,
+        Command::Usage(usage) => usage::usage(connections, &output, usage).await,
         Command::Watch(watch) => watch::watch(&connections.gateway()?, output, watch).await,
         Command::Lock(lock) => std::process::exit(lock::lock(&connections.gateway()?, lock).await?),
-        Command::Sessions { command } => sessions::sessions(&connections.gateway()?, &output, command).await,
+        Command::Sessions { list, command } => {
+            sessions::sessions(&connections.gateway()?, &output, list, command).await
+        }
         Command::Export(export) => keys::export(&connections.gateway()?, &output, export).await,
         Command::Import(import) => keys::import(&connections.gateway()?, &output, import).await,
         Command::Backup(command) => backup::backup(connections, &output, command).await,
