@@ -157,7 +157,9 @@ services:
     build:
       <<: *build
       target: admin
-    environment: *seeds
+    environment:
+      <<: *seeds
+      SCATTER_ADMIN__UI_URL: ":${GATEWAY_1_PORT:-8080}/ui/"
     healthcheck:
       <<: *healthy
       test: ["CMD", "scatter-admin", "--check", "ready"]

@@ -117,7 +117,10 @@ gateway:
     maxReplicas: 10
     # Target CPU usage, as a percentage of the request.
     cpu: 70
-  # An Ingress that exposes only /v1/kv, /v1/txn, /v1/watch and /v1/sessions.
+  ui:
+    # Serves the page for keys at /ui. With it, the Ingress also exposes /ui, /v1/auth and /v1/usage.
+    enabled: true
+  # An Ingress that exposes only /v1/kv, /v1/txn, /v1/watch, /v1/sessions and the page for keys.
   ingress:
     # Creates the Ingress. Tokens pass through it, so configure its TLS with `merge`.
     enabled: false

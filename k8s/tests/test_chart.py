@@ -466,13 +466,34 @@ def test_one_value_opens_the_consul_port(enabled, gateway, expected) -> None:
         assert ({"port": "consul"} in policy["ingress"][0]["ports"]) == bool(listen)
 
 
-def test_ingress_exposes_only_the_data_api() -> None:
+DATA_PATHS = ["/v1/kv", "/v1/txn", "/v1/watch", "/v1/sessions"]
+
+
+def test_the_page_for_keys_is_linked_or_turned_off() -> None:
+    def link(gateway: dict, admin: dict | None = None) -> str | None:
+        found = objects(Values({"gateway": gateway, "admin": {"config": {"admin": admin or {}}}}))
+        return environment_of(found, "Deployment", "admin").get("SCATTER_ADMIN__UI_URL")
+
+    exposed = {"ingress": {"enabled": True, "hosts": ["kv.example.com"]}}
+    assert link({}) is None
+    assert link({"enabled": False}) == link({"config": {"ui": {"enabled": False}}}) == ""
+    assert link(exposed) == "http://kv.example.com/ui/"
+    assert link({**exposed, "merge": {"Ingress": {"spec": {"tls": [{}]}}}}) == "https://kv.example.com/ui/"
+    assert link(exposed, {"ui_url": "/keys/"}) == "/keys/"
+    found = objects(Values({"gateway": {**exposed, "ui": {"enabled": False}}}))
+    assert environment_of(found, "Deployment", "gateway")["SCATTER_UI__ENABLED"] == "false"
+    assert environment_of(found, "Deployment", "admin")["SCATTER_ADMIN__UI_URL"] == ""
+    (rule,) = only(found, "Ingress", "gateway")["spec"]["rules"]
+    assert [path["path"] for path in rule["http"]["paths"]] == DATA_PATHS
+
+
+def test_ingress_exposes_only_the_data_api_and_its_page() -> None:
     found = objects(SETS["everything-on"])
     (ingress,) = of_kind(found, "Ingress")
     rules = ingress["spec"]["rules"]
     assert [rule["host"] for rule in rules] == ["kv.example.com", "kv.example.org"]
     for rule in rules:
-        assert [path["path"] for path in rule["http"]["paths"]] == ["/v1/kv", "/v1/txn", "/v1/watch", "/v1/sessions"]
+        assert [path["path"] for path in rule["http"]["paths"]] == [*DATA_PATHS, "/ui", "/v1/auth", "/v1/usage"]
     service = only(found, "Service", "gateway")["metadata"]["name"]
     backends = {path["backend"]["service"]["name"] for rule in rules for path in rule["http"]["paths"]}
     assert backends == {service}

@@ -138,6 +138,7 @@ class RealCluster:
         eventually(lambda: self.process.poll() is not None or "Scatter is ready" in log.read_text(), log.read_text, 150)
         assert self.process.poll() is None, log.read_text()
         self.server = PageServer(admin=self.admin)
+        self.server.ui_url = f":{8080 + offset}/ui/"
 
     def kill(self, name: str):
         os.kill(int((self.directory / f"{name}.pid").read_text()), signal.SIGKILL)

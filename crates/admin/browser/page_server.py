@@ -34,14 +34,14 @@ SECURITY_HEADERS = {
 }
 
 
-def page(nonce: str) -> str:
+def page(nonce: str, ui_url: str) -> str:
     """Assembles the page in the same way as page.rs."""
     text = (SOURCES / "index.html").read_text()
     text = re.sub(r"@([a-z]+\.(?:css|js))@\n", lambda part: (SOURCES / part[1]).read_text(), text)
     lines = (line.lstrip() for line in text.rstrip("\n").split("\n"))
     text = "\n".join(line for line in lines if not re.fullmatch(r"|// .*|/\*.*\*/", line))
     text = re.sub(r"([{(\[;,])\n", r"\1", text)
-    return text.replace("@NONCE@", nonce)
+    return text.replace("@NONCE@", nonce).replace("@UI_URL@", ui_url)
 
 
 OPERATIONS = ["split", "merge", "repartition", "members", "transfer-leader", "drain", "undrain", "remove", "recover"]
@@ -78,7 +78,7 @@ class Handler(BaseHTTPRequestHandler):
         if self.path == "/":
             nonce = secrets.token_hex(16)
             policy = POLICY.format(nonce)
-            body = page(nonce).encode()
+            body = page(nonce, self.server.ui_url).encode()
             return self.answer(200, "text/html; charset=utf-8", body, Content_Security_Policy=policy)
         return self.handle_api()
 
@@ -151,6 +151,7 @@ class PageServer(ThreadingHTTPServer):
     def __init__(self, admin: str | None = None, cluster: Cluster | None = None, port: int = 0):
         super().__init__(("127.0.0.1", port), Handler)
         self.admin, self.cluster, self.is_stopped = admin, cluster, False
+        self.ui_url = ":8080/ui/"
         self.address = f"http://127.0.0.1:{self.server_port}/"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 

@@ -1,5 +1,6 @@
 """Tests of the page against a real cluster. The tests share the cluster and run in order, most destructive last."""
 
+import itertools
 import re
 import subprocess
 import urllib.request
@@ -37,7 +38,7 @@ def test_page_server_matches_admin_server(real):
         plain(urllib.request.urlopen(address)) for address in (f"http://{real.admin}/", real.server.address)
     )
     assert own == proxied
-    assert own[0] == document("")
+    assert own[0] == document("", real.server.ui_url)
 
 
 def test_split_appears_live(page, real):
@@ -82,24 +83,21 @@ def test_a_key_is_found(page, real):
     assert page.all("#spot > *")
 
 
-def test_the_keys_of_a_partition_are_browsed(page, real):
-    for key in [*(f"users/{number}" for number in range(40, 60)), "users/%3Cb%3E%FF", "users/a+b%20c", "usersx"]:
-        put(real, key)
-    page.open(real.server.address)
-    page.find("#keys input").send_keys("users", Keys.ENTER)
-    page.expect("#keys .rest", "Keys 1 to 50 of users/")
-    assert page.text("#keys tbody td") == "users/0"
-    page.find("#keys [name=on]").click()
-    page.expect("#keys .rest", "Keys 51 to 62 of users/ (last page)")
-    page.expect("#keys tbody", r"users/<b>\xff", "users/a+b c")
-    for row in (11, 12):
-        page.find(f"#keys tbody tr:nth-child({row}) button").click()
-        eventually(lambda row=row: page.text(f"#keys tbody tr:nth-child({row}) td:last-child") == "x", "the value")
-    page.screenshot("keys")
-    page.find("#keys [name=back]").click()
-    page.expect("#keys .rest", "Keys 1 to 50")
-    page.find("#keys input").send_keys("/none", Keys.ENTER)
-    page.expect("#keys .rest", "No key begins with users/none")
+def test_the_page_for_keys_is_linked(page: Page, real: RealCluster) -> None:
+    assert f"{real.gateway}/ui/" in (real.directory.parent / "dev.log").read_text()
+    page.open(f"http://{real.admin}/")
+    page.click("#keys")
+    page.expect("#rows", "users/")
+    assert page.driver.current_url == f"{real.gateway}/ui/"
+
+
+def test_the_admin_server_scans_and_watches_keys(real: RealCluster) -> None:
+    with urllib.request.urlopen(f"http://{real.admin}/v1/watch?prefix=watched/", timeout=30) as events:
+        assert b"event: live\n" in events
+        put(real, "watched/1")
+        assert any(b'"watched/1"' in line for line in itertools.islice(events, 30))
+    with urllib.request.urlopen(f"http://{real.admin}/v1/keys?prefix=watched/", timeout=30) as scan:
+        assert b'"watched/1"' in scan.read()
 
 
 def test_failed_dry_run_shows_reason(page, real):

@@ -33,7 +33,7 @@ pub use state::Admin;
 
 use scatter_api::openapi_of_service;
 use scatter_client::Client;
-use scatter_service::http::{CommonHandler, ServerMetrics, bind, serve};
+use scatter_service::http::{CommonHandler, ServerMetrics, add_security_headers, bind, serve};
 use scatter_service::{Process, SecurityContext};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub async fn run(
     let server_metrics = ServerMetrics::register(&registry)?;
     let admin = Arc::new(Admin::new(client.clone(), &settings, guard.clone(), process.shutdown.clone()));
     metrics::start(Arc::clone(&admin), &registry)?;
-    let routes = routes(admin).map_replies(page::add_security_headers);
+    let routes = routes(admin).map_replies(add_security_headers);
     let openapi = openapi_of_service(&process.program, &openapi::paths());
     // The server is unready until it first learns the ring. It then stays ready during an outage, because the admin
     // page must remain reachable, unless another cluster has taken the place of its own.

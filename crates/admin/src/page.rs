@@ -1,8 +1,10 @@
-//! Serves the admin page as one self-contained HTML document, and sets the browser security headers.
+//! Serves the admin page as one self-contained HTML document.
 
+use crate::state::Admin;
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::header::{self, HeaderName, HeaderValue};
-use std::sync::LazyLock;
+use http::header::{self, HeaderValue};
+use std::sync::{Arc, LazyLock};
 
 /// Embeds files from the `page` directory, each paired with its placeholder line in `index.html`.
 macro_rules! parts {
@@ -24,8 +26,6 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
         "timeline.js",
         "operations.js",
         "panel.js",
-        "keys.js",
-        "watch.js",
         "login.js",
         "events.js",
         "main.js"
@@ -39,35 +39,14 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
     ["{", "(", "[", ";", ","].iter().fold(page, |page, end| page.replace(&format!("{end}\n"), end))
 });
 
-/// The security headers of every response.
-const SECURITY_HEADERS: [(HeaderName, HeaderValue); 5] = [
-    (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
-    (header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
-    (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
-    (HeaderName::from_static("cross-origin-opener-policy"), HeaderValue::from_static("same-origin")),
-    (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
-];
-
-/// Adds headers that prevent MIME sniffing, framing and cross-origin use of a response.
-pub(crate) fn add_security_headers(mut response: Response) -> Response {
-    for (name, value) in SECURITY_HEADERS {
-        response.headers_mut().insert(name, value);
-    }
-    response
-        .headers_mut()
-        .entry(header::CONTENT_SECURITY_POLICY)
-        .or_insert(HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'"));
-    response
-}
-
 /// Serves the page. The page itself contains no cluster data, so it needs no authentication.
-pub(crate) async fn page() -> Response {
+pub(crate) async fn page(State(admin): State<Arc<Admin>>) -> Response {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = format!(
         "default-src 'none'; style-src 'nonce-{nonce}'; script-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; \
          base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
     );
-    let mut response = PAGE.replace("@NONCE@", &nonce).into_response();
+    let mut response = PAGE.replace("@NONCE@", &nonce).replace("@UI_URL@", &admin.ui_url).into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -56,6 +56,16 @@ pub struct AdminSettings {
     pub survey_ms: u64,
     pub keep_ms: u64,
     pub order_ms: u64,
+    pub ui_url: String,
+}
+
+/// Returns true for the values of `admin.ui_url`. They are web addresses that need no escaping in HTML.
+fn is_link(url: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/[]%?=#".contains(&byte);
+    let has_port =
+        url.strip_prefix(':').and_then(|rest| rest.split('/').next()).is_some_and(|it| it.parse::<u16>().is_ok());
+    let has_start = ["http://", "https://", "/"].iter().any(|start| url.starts_with(start));
+    url.bytes().all(is_plain) && (url.is_empty() || has_port || has_start)
 }
 
 impl scatter_service::Settings for AdminProgramSettings {
@@ -84,6 +94,10 @@ impl scatter_service::Settings for AdminProgramSettings {
         if self.cluster.seeds.is_empty() {
             let problem = "at least one seed is needed to find the cluster".into();
             return Err(InvalidSetting { key: "cluster.seeds", problem });
+        }
+        if !is_link(&self.admin.ui_url) {
+            let problem = "expected an address such as https://kv.example.com/ui/, /ui/ or :8080/ui/".into();
+            return Err(InvalidSetting { key: "admin.ui_url", problem });
         }
         let within = InvalidSetting::check_range;
         within("admin.survey_ms", self.admin.survey_ms, 10..=60_000)?;
@@ -146,6 +160,9 @@ mod tests {
             ("admin.survey_ms=9", "admin.survey_ms"),
             ("admin.keep_ms=60001", "admin.keep_ms"),
             ("admin.order_ms=0", "admin.order_ms"),
+            ("admin.ui_url=javascript:1", "admin.ui_url"),
+            ("admin.ui_url=:port/ui/", "admin.ui_url"),
+            ("admin.ui_url=/ui/><b", "admin.ui_url"),
             ("admin.order=0", "admin.order"),
         ] {
             let error = load_with(&["--set", argument]).expect_err(argument);

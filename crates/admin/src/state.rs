@@ -34,7 +34,7 @@ const MANY_GROUPS: usize = 256;
 /// The maximum number of concurrent key scans.
 const MAX_SCANS: usize = 8;
 
-/// The maximum number of open watches. Each visible key browser has one.
+/// The maximum number of open watches.
 const MAX_WATCHERS: usize = 64;
 
 /// The memory budget for scan pages that have not been sent yet.
@@ -49,6 +49,8 @@ const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The state shared by all request handlers.
 pub struct Admin {
     cluster: String,
+    /// The address of the page for keys, which is safe in an HTML attribute.
+    pub(crate) ui_url: String,
     pub(crate) client: Client,
     pub(crate) scans: Scans<ClientBackend>,
     pub(crate) watches: Watches<ClientBackend>,
@@ -95,6 +97,7 @@ impl Admin {
     pub fn new(client: Client, settings: &AdminProgramSettings, guard: SecurityContext, shutdown: Shutdown) -> Self {
         Self {
             cluster: settings.cluster.name.clone(),
+            ui_url: settings.admin.ui_url.clone(),
             scans: Scans::new(
                 ClientBackend::new(client.clone()),
                 &ApiSettings { maximum_scans: MAX_SCANS, ..ApiSettings::default() },

@@ -79,15 +79,37 @@ policy: {short_lived_nodes: true}
 {{- end -}}
 {{- $settings := dict "http" $http "cluster" (fromYaml (include "scatter.client.cluster" .)) -}}
 {{- include "scatter.overlay" (list $settings (fromYaml (include "scatter.security.settings" .))) -}}
+{{- if not .Values.gateway.ui.enabled }}{{ $_ := set $settings "ui" (dict "enabled" false) }}{{ end -}}
 {{- include "scatter.overlay" (list $settings .Values.gateway.config) -}}
 {{- if .Values.consul.enabled }}{{ include "scatter.consul.enable" $settings }}{{ end -}}
 {{- toYaml $settings -}}
+{{- end -}}
+
+{{/* "true" if gateways serve the page for keys, and otherwise empty. */}}
+{{- define "scatter.ui.enabled" -}}
+{{- $settings := fromYaml (include "scatter.gateway.settings" .) -}}
+{{- if and .Values.gateway.enabled (dig "ui" "enabled" true $settings) }}true{{ end -}}
+{{- end -}}
+
+{{/* The address of the page for keys at the Ingress's first host. Empty if there is none, or it is a wildcard. */}}
+{{- define "scatter.ui.ingressUrl" -}}
+{{- $ingress := .Values.gateway.ingress -}}
+{{- if and $ingress.enabled $ingress.hosts (not (contains "*" (first $ingress.hosts))) -}}
+{{- $hasTls := dig "Ingress" "spec" "tls" list (.Values.gateway.merge | default dict) -}}
+{{- if $hasTls }}https{{ else }}http{{ end }}://{{ first $ingress.hosts }}/ui/
+{{- end -}}
 {{- end -}}
 
 {{- define "scatter.admin.settings" -}}
 {{- $http := dict "listen" "0.0.0.0:8081" "linger_ms" 5000 -}}
 {{- $settings := dict "http" $http "cluster" (fromYaml (include "scatter.client.cluster" .)) -}}
 {{- include "scatter.overlay" (list $settings (fromYaml (include "scatter.security.settings" .))) -}}
+{{- /* The default link suits the port forwarding that NOTES.txt shows. */ -}}
+{{- if not (include "scatter.ui.enabled" .) -}}
+{{- $_ := set $settings "admin" (dict "ui_url" "") -}}
+{{- else if include "scatter.ui.ingressUrl" . -}}
+{{- $_ := set $settings "admin" (dict "ui_url" (include "scatter.ui.ingressUrl" .)) -}}
+{{- end -}}
 {{- include "scatter.overlay" (list $settings .Values.admin.config) -}}
 {{- toYaml $settings -}}
 {{- end -}}

@@ -94,6 +94,10 @@ spec:
 {{- if eq (include "scatter.security.scheme" .) "https" }}
 {{- $annotations = merge $annotations (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
 {{- end }}
+{{- $paths := list "/v1/kv" "/v1/txn" "/v1/watch" "/v1/sessions" }}
+{{- if include "scatter.ui.enabled" . }}
+{{- $paths = concat $paths (list "/ui" "/v1/auth" "/v1/usage") }}
+{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata: {{ include "scatter.metadata" (list . "gateway" $name $annotations) | nindent 2 }}
@@ -106,8 +110,8 @@ spec:
     - {{ with . }}host: {{ quote . }}
       {{ end }}http:
         paths:
-          # Expose only the data API, not metrics or other internal routes.
-          {{- range list "/v1/kv" "/v1/txn" "/v1/watch" "/v1/sessions" }}
+          # Expose only the data API and its page, not metrics or other internal routes.
+          {{- range $paths }}
           - path: {{ . }}
             pathType: Prefix
             backend: {service: {name: {{ $name }}, port: {name: http}}}

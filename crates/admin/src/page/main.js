@@ -55,7 +55,6 @@ function showAll() {
   showTable("teams");
   showTable("nodes");
   showTable("groups");
-  showKeys();
   showPanel();
   showStatus();
   put(by("cluster"), "cluster " + model.ring.cluster);
@@ -208,6 +207,11 @@ by("lookup").addEventListener("submit", async (event) => {
   }
   drawRing();
 });
+
+// The link to the gateways' page for keys. An address that begins with a port is on this page's host.
+const keysUrl = by("keys").dataset.url;
+by("keys").href = keysUrl.startsWith(":") ? location.protocol + "//" + location.hostname + keysUrl : keysUrl;
+by("keys").hidden = !keysUrl;
 
 refresh().then(() => {
   listen();

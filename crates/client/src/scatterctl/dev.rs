@@ -148,7 +148,9 @@ impl Cluster<'_> {
                 |member| json!({ "name": member.name, "http": url(member), "peer": member.peer, "pid": pid(member) }),
             );
             let programs: Vec<_> = shown.collect();
-            return output.json(&json!({ "programs": programs, "consul": consul, "data": self.dir.shown() }));
+            let gateway = self.members.iter().find(|member| member.name == layout::GATEWAY);
+            let ui = gateway.map(|gateway| format!("{}/ui/", gateway.url()));
+            return output.json(&json!({ "programs": programs, "ui": ui, "consul": consul, "data": self.dir.shown() }));
         }
         let mut text = "\nScatter is ready. Ctrl-C stops it.\n".to_owned();
         let (mut gateway, mut admin) = (String::new(), String::new());
@@ -159,7 +161,9 @@ impl Cluster<'_> {
                 _ => {}
             }
         }
-        text.push_str(&format!("  data      {gateway}/v1/kv/{{key}}\n  admin     {admin}/\n"));
+        text.push_str(&format!(
+            "  data      {gateway}/v1/kv/{{key}}\n  keys      {gateway}/ui/\n  admin     {admin}/\n"
+        ));
         text.extend(consul.map(|url| format!("  consul    {url}\n")));
         for member in self.members.iter().filter(|member| member.peer.is_some()) {
             let pid = pid(member).map_or_else(|| "gone".to_owned(), |pid| pid.to_string());
@@ -173,7 +177,7 @@ impl Cluster<'_> {
             flags.push_str(&format!(" --authority {files}/authority.pem --token-file {files}/operator.token"));
             curl.push_str(&format!(" --cacert {files}/authority.pem -H @{files}/app.header"));
             text.push_str(&format!(
-                "  users     {files}/auth.toml; log in to the admin page with {files}/operator.token\n"
+                "  users     {files}/auth.toml; log in to both pages with {files}/operator.token\n"
             ));
         }
         text.push_str(&format!("  command   {own}{flags} ring\n  logs      {}/*.log\n", self.dir.shown()));

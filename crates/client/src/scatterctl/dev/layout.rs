@@ -128,8 +128,11 @@ impl Layout {
         let mut gateway = self.other(GATEWAY, "scatter-gateway", 8080);
         gateway.consul_port = arguments.consul.then_some(8500 + self.offset);
         gateway.settings.extend(gateway.consul_port.map(|port| ("consul.listen", format!("127.0.0.1:{port}").into())));
-        let others = [gateway, self.other(ADMIN, "scatter-admin", 8081)];
-        nodes.chain(others).map(|member| Member { is_secure: arguments.secure, ..member }).collect()
+        let mut admin = self.other(ADMIN, "scatter-admin", 8081);
+        if std::env::var_os("SCATTER_ADMIN__UI_URL").is_none() {
+            admin.settings.push(("admin.ui_url", format!(":{}/ui/", gateway.port).into()));
+        }
+        nodes.chain([gateway, admin]).map(|member| Member { is_secure: arguments.secure, ..member }).collect()
     }
 
     fn peer(&self, number: u16) -> String {
