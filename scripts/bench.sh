@@ -26,7 +26,7 @@ case $benchmark in
     groups) options+=(--json "$binaries/groups.json") ;;
     consul) options+=(--consul "$(scripts/tools.sh consul)") ;;
     deployed | scans | full | transactions | coordination | backup | follow | snapshots | security | neighbours) ;;
-    scale | field | sites) ;;
+    scale | field | sites | quotas) ;;
     # The docs compare no releases.
     release) publish= ;;
     *) echo "bench.sh: there is no benchmark $benchmark; see docs/reference/benchmarks.md" >&2 && exit 2 ;;
@@ -36,7 +36,7 @@ if [[ $benchmark = scale || $benchmark = release && " $*" != *" --parts"* ]] && 
     exit 1
 fi
 [ -z "$publish" ] || options+=(--made-by "$made_by" --write docs/reference/benchmarks.md)
-[[ $benchmark =~ ^(security|neighbours|field|groups|follow|snapshots|sites|consul|release)$ ]] ||
+[[ $benchmark =~ ^(security|neighbours|field|groups|follow|snapshots|sites|quotas|consul|release)$ ]] ||
     options+=(--etcd "$(scripts/etcd.sh)")
 scripts/bench-build.sh "$publish"
 if [[ $benchmark = release && " ${arguments[*]}" != *" --against"* ]]; then
