@@ -189,9 +189,10 @@ consul-test: deps ## Tests docs/how-to/consul.md with the real programs, and com
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec crates/consul/acceptance/run.sh $(ARGS)
 
-browser: deps ## Tests the admin page in Chromium and saves screenshots in target/browser; ARGS goes to pytest
+browser: PAGES = admin gateway
+browser: deps ## Tests the web pages in Chromium and saves screenshots; PAGES=gateway selects one, ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
-	@$(WITH_PROGRAMS) exec scripts/browser.sh crates/admin/browser $(ARGS)
+	@for page in $(PAGES); do $(WITH_PROGRAMS) scripts/browser.sh crates/$$page/browser $(ARGS) || exit; done
 
 python-test: deps ## Tests the Python clients and their guides, with lost replies and killed nodes; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs tests that need Debian's Chromium: those of the admin page, of the recipes, or of Chirp.
+# Runs tests that need Debian's Chromium: those of the admin page, the page for keys, the recipes or Chirp.
 # Screenshots are written to $CARGO_TARGET_DIR/browser (default target/browser).
 #
 #   scripts/browser.sh DIRECTORY [pytest's arguments]

@@ -8,6 +8,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 export PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true
 failed=()
+# The page for keys has the same settings as the JavaScript client, which it imports.
+page=crates/gateway/src/page
 
 fail() { echo "lint: $*" >&2; exit 1; }
 
@@ -46,10 +48,14 @@ install_javascript_tools() {
 # The scripts of the admin page share one global scope. Therefore tsc reads a whole directory, with exempt files marked
 # in a copy, and Biome, which sees one file at a time, does not look for unused variables there.
 lint_javascript() {
-    local new file folder sources patterns=('*.js' '*.mjs' '*.cjs' ':(exclude)javascript')
+    local new file folder sources patterns=('*.js' '*.mjs' '*.cjs' ':(exclude)javascript' ":(exclude)$page")
     mapfile -t new < <(new_files "${patterns[@]}")
-    [ ${#new[@]} != 0 ] || return 0
     install_javascript_tools
+    pushd "$page" >/dev/null
+    check biome check --error-on-warnings
+    check tsc --project .
+    popd >/dev/null
+    [ ${#new[@]} != 0 ] || return 0
     install -D scripts/lint/biome.json "$scratch/js/biome.json"
     while read -r file; do
         cp --parents "$file" "$scratch/js"

@@ -6,9 +6,10 @@
 #   scripts/run.sh add 3     adds three nodes to the running cluster; they stop with the cluster
 #   scripts/run.sh node 2    runs only node 2, in the foreground, for example after it was killed
 #
-# Node i listens on 7000+i for peers and on 7100+i for HTTP, the gateway on 8080, the admin page on 8081. Data, logs and
-# pid files are under data/, where run.pid belongs to the supervisor. The next run reuses the data. A process that exits
-# is reported but not restarted. Settings come from the environment: SCATTER_LOG__LEVEL=debug make run.
+# Node i listens on 7000+i for peers and on 7100+i for HTTP, the gateway on 8080, the admin page on 8081. The page for
+# keys is at the gateway's /ui/. Data, logs and pid files are under data/, where run.pid belongs to the supervisor. The
+# next run reuses the data. A process that exits is reported but not restarted. Settings come from the environment:
+# SCATTER_LOG__LEVEL=debug make run.
 #   SECURE           1 enables TLS and authentication, with certificates and tokens under data/security
 #   CONSUL           1 also serves Consul's key-value API, on the gateway's port 8500
 #   RUN_DATA         where data, logs and pids go (default: data)

@@ -117,7 +117,8 @@ def test_every_long_step_depends_on_the_programs_and_has_a_duration() -> None:
     long = [step for step in tomllib.loads((TOP / ".ci/steps.toml").read_text()).values() if "inputs" in step]
     assert long
     for step in long:
-        assert {"Cargo.toml", "Cargo.lock", ".cargo", "crates", "Makefile", "scripts"} <= set(step["inputs"])
+        programs = {"Cargo.toml", "Cargo.lock", ".cargo", "crates", "Makefile", "scripts", "javascript/src"}
+        assert programs <= set(step["inputs"])
         assert step["minutes"] > 0
 
 
