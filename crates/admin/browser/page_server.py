@@ -34,7 +34,7 @@ SECURITY_HEADERS = {
 }
 
 
-def page(nonce: str, ui_url: str) -> str:
+def page(nonce: str, ui_url: str = "") -> str:
     """Assembles the page in the same way as page.rs."""
     text = (SOURCES / "index.html").read_text()
     text = re.sub(r"@([a-z]+\.(?:css|js))@\n", lambda part: (SOURCES / part[1]).read_text(), text)

@@ -68,6 +68,19 @@ def test_an_edit_changes_only_what_was_typed(page: Page, other: Gateway) -> None
         assert other.get(key) == value + added
 
 
+def test_a_change_in_a_very_long_line_is_visible(page: Page, other: Gateway) -> None:
+    value = b"0123456 " * ((1 << 17) - 1)
+    other.put("large/line", value)
+    page.open(f"{other.url}/ui/#/key/large/line")
+    append(page, "!")
+    review(page)
+    assert page.text("#confirm ins mark") == "!"
+    assert len(page.text("#confirm")) < 1000
+    page.click("#yes")
+    expect_saved(page)
+    assert other.get("large/line") == value + b"!"
+
+
 def test_the_largest_value_is_previewed_and_downloaded(page: Page, other: Gateway, tmp_path: Path) -> None:
     value = bytes(range(256)) * (1 << 15)
     other.put("large/blob", value, "&ttl=1h")

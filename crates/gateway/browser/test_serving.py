@@ -28,6 +28,26 @@ def test_a_proxy_with_a_path_prefix_and_an_outage(page: Page, other: Gateway, pr
     assert all(path.startswith(Proxy.PREFIX) for path in proxy.requests)
 
 
+def test_a_view_works_without_its_watch(page: Page, other: Gateway, proxy: Proxy) -> None:
+    other.put("unwatched/key", b"")
+    proxy.refuses_watches = True
+    page.open(f"{proxy.url}/ui/#/list/unwatched/")
+    expect_state(page, "Not live")
+    assert names(page) == ["key"]
+
+
+def test_leaving_an_edit_needs_consent(page: Page, other: Gateway) -> None:
+    other.put("unsaved/key", b"a")
+    page.open(f"{other.url}/ui/#/key/unsaved/key")
+    append(page, "b")
+    page.run("window.asked = 0; window.confirm = () => ++asked > 1")
+    page.click("#trail a")
+    eventually(lambda: page.run("return asked") == 1, "the page asks")
+    assert (draft(page), page.run("return location.hash")) == ("ab", "#/key/unsaved/key")
+    page.click("#trail a")
+    page.expect("#rows", "unsaved/")
+
+
 def test_an_unknown_outcome_is_explained_and_safe_to_retry(page: Page, other: Gateway, proxy: Proxy) -> None:
     other.put("doubt/key", b"a")
     page.open(f"{proxy.url}/ui/#/key/doubt/key")

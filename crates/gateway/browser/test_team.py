@@ -6,7 +6,19 @@ from selenium.webdriver.common.keys import Keys
 
 from browser.conftest import Page, RealCluster, eventually
 from servers import TEAM, Gateway, Team
-from visitor import append, draft, enter, expect_no_overflow, expect_saved, expect_state, go, log_in, names, review, save
+from visitor import (
+    append,
+    draft,
+    enter,
+    expect_no_overflow,
+    expect_saved,
+    expect_state,
+    go,
+    log_in,
+    names,
+    review,
+    save,
+)
 
 CONFIG = b'{\n  "index": "products",\n  "shards": 12,\n  "replicas": 2,\n  "refresh": "30s"\n}\n'
 

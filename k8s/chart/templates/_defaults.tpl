@@ -54,6 +54,8 @@ gateway:
     minReplicas: 2
     maxReplicas: 10
     cpu: 70
+  ui:
+    enabled: true
   ingress:
     enabled: false
     className: ''
