@@ -40,6 +40,7 @@ const SECTIONS: &[&str] = &[
     "storage",
     "tls",
     "trace",
+    "ui",
     "watch",
 ];
 
