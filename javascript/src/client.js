@@ -76,6 +76,7 @@ import { mirror, Watch } from "./watch.js";
  * @property {number} ttlMs
  * @property {number} remainingMs
  * @property {number} bindings At least the number of keys that are bound to the session.
+ * @property {string | null} [user] The owner, or null for an anonymous client. Only a role with `sessions` gets it.
  */
 
 /**
@@ -259,7 +260,7 @@ export class Client extends Store {
   }
 
   /**
-   * Describes a session. Returns null if it has ended, or belongs to another user.
+   * Describes a session. Returns null if it has ended, or if it belongs to another user and the role lacks `sessions`.
    * @param {string} id
    * @param {Abortable} options
    * @returns {Promise<SessionInfo | null>}
@@ -269,8 +270,8 @@ export class Client extends Store {
     const signals = checkCallOptions(options);
     try {
       return await this.#get(`/v1/sessions/${id}`, signals, (reply) => {
-        const { id, ttl_ms, remaining_ms, bindings } = documentWith("ttl_ms", reply);
-        return { id, ttlMs: ttl_ms, remainingMs: remaining_ms, bindings };
+        const { id, ttl_ms, remaining_ms, bindings, user } = documentWith("ttl_ms", reply);
+        return { id, ttlMs: ttl_ms, remainingMs: remaining_ms, bindings, ...(user === undefined ? {} : { user }) };
       });
     } catch (error) {
       if (isRefusal(error, "session-not-found") && !isAbortReason(error, signals)) return null;

@@ -54,6 +54,8 @@ gateway:
     minReplicas: 2
     maxReplicas: 10
     cpu: 70
+  ui:
+    enabled: true
   ingress:
     enabled: false
     className: ''
@@ -154,10 +156,20 @@ security:
     configMap: ''
     tokenSecret: ''
     tokenDays: 365
+    operatorSessions: false
+    teams: {}
     kubernetes:
       enabled: false
       audience: scatter
       apiServer: []
+      namespaces:
+        enabled: false
+        prefix: ns-
+        bytes: ''
+        keys: 0
+        requestsPerSecond: 0
+        bytesPerSecond: 0
+        audit: false
   merge: {}
 networkPolicy:
   enabled: true

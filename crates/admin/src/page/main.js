@@ -52,9 +52,9 @@ function showAll() {
   drawRing();
   showLoad();
   showTimeline();
+  showTable("teams");
   showTable("nodes");
   showTable("groups");
-  showKeys();
   showPanel();
   showStatus();
   put(by("cluster"), "cluster " + model.ring.cluster);
@@ -98,10 +98,10 @@ async function refresh() {
   if (!document.hidden && model.nodes.some((node) => node.load)) refreshSoon(loadIntervalMs());
   return undefined;
 }
-// Fetches disk space and clock offsets. This runs rarely because the server queries every node.
+// Fetches disk space, clock offsets and teams. This runs rarely because the server queries every node.
 async function refreshHealth() {
   healthAt = performance.now();
-  const health = await api("/v1/health").catch(() => null);
+  const [health] = await Promise.all([api("/v1/health").catch(() => null), refreshTeams()]);
   // On failure, a full refresh detects whether the admin server is unreachable.
   if (!health) return refreshSoon(PAUSE_MS);
   model.health = new Map(health.nodes.map((node) => [node.id, node]));
@@ -207,6 +207,11 @@ by("lookup").addEventListener("submit", async (event) => {
   }
   drawRing();
 });
+
+// The link to the gateways' page for keys. An address that begins with a port is on this page's host.
+const keysUrl = by("keys").dataset.url;
+by("keys").href = keysUrl.startsWith(":") ? location.protocol + "//" + location.hostname + keysUrl : keysUrl;
+by("keys").hidden = !keysUrl;
 
 refresh().then(() => {
   listen();

@@ -181,6 +181,18 @@ fn dev_cluster_restarts_with_its_data() {
 }
 
 #[test]
+fn added_dev_nodes_are_listed_at_once() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (offset, _ports) = ports::reserve_shifted(&[7001, 7002, 7101, 7102, 8080, 8081]).expect("free ports");
+    let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, 8081 + offset));
+    let _running = dev(scratch.path(), offset, 1, &["--nodes", "1"]);
+    let data = scratch.path().join("data").display().to_string();
+    let added = scatterctl(admin, &["dev", "--add", "1", "--data", &data]);
+    let listed = scatterctl(admin, &["nodes"]);
+    assert_eq!(String::from_utf8_lossy(&listed.stdout).matches("alive").count(), 2, "{added:?} {listed:?}");
+}
+
+#[test]
 fn dev_serves_consul_only_on_request() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path();
@@ -200,6 +212,18 @@ fn dev_serves_consul_only_on_request() {
     assert_eq!(put.call(consul).expect("a reply").text().trim(), "true");
     let gateway = SocketAddr::from((Ipv4Addr::LOCALHOST, 8080 + offset));
     assert_eq!(get_with_retries(gateway, "consul/greeting"), Some(b"hello".to_vec()));
+
+    // A leaked session of Consul is unbound, although its description is bound to it.
+    let create = || http::Request::new("PUT", "/v1/session/create").call(consul).expect("a reply").json();
+    let [holder, _leaked] = [create(), create()];
+    let acquire = format!("/v1/kv/lock?acquire={}", holder["ID"].as_str().expect("an ID"));
+    assert_eq!(http::Request::new("PUT", &acquire).call(consul).expect("a reply").text().trim(), "true");
+    let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, 8081 + offset));
+    let sessions =
+        |line: &[&str]| scatterctl(admin, &[&["sessions", "--gateway", &gateway.to_string()], line].concat());
+    let ended = sessions(&["end", "--user", "(anonymous)", "--unbound", "--yes"]);
+    assert_eq!(String::from_utf8_lossy(&ended.stdout), "ended 1 session of (anonymous)\n", "{ended:?}");
+    assert!(sessions(&["holder", "consul/lock"]).status.success());
 }
 
 #[test]

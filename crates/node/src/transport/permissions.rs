@@ -1,7 +1,7 @@
 //! The permissions required for requests on the peer port. A node checks these permissions against the connection's
 //! certificate, because it does not know a gateway's users.
 
-use scatter_auth::{AdminOperation, Keys, Permission, RequiresPermissions};
+use scatter_auth::{AdminOperation, Caller, Keys, Permission, RequiresPermissions};
 use scatter_core::check::CheckStep;
 use scatter_core::codec::Decode as _;
 use scatter_core::command::Command;
@@ -11,6 +11,7 @@ use scatter_core::scan::Scan;
 use scatter_core::session::SessionCommand;
 use scatter_core::txn::{Commit, Prepare, ReadPart, Step, TxnCommand, TxnRequest};
 use scatter_core::types::Version;
+use scatter_core::usage::{PartitionQuery, Purpose, RecordQuery, UsageQuery};
 use scatter_core::wait::{Ask, Until};
 use scatter_core::watch::{Poll, Subscription};
 use scatter_wire::{AdminRequest, ClientBody, ClientRequest, Traced};
@@ -29,6 +30,18 @@ impl RequiresPermissions for PeerPortRequest {
     fn check_permissions<E>(&self, mut need: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
         let ClientRequest { id: _, budget_ms: _, hops: _, body } = &self.0;
         needs(body, &mut need)
+    }
+}
+
+/// Turns a quota's measurement into a report if the caller may not use the capacity that is reserved for quotas. A
+/// gateway with a limited certificate can thus still enforce the quotas of its prefixes.
+pub(super) fn limit_purpose(body: &mut ClientBody, caller: &Caller) {
+    match body {
+        ClientBody::Traced { request } => limit_purpose(&mut request.body, caller),
+        ClientBody::Usage { query } if overview_needs(&mut |it| caller.may(it).then_some(()).ok_or(())).is_err() => {
+            query.purpose = Purpose::Report;
+        }
+        _ => {}
     }
 }
 
@@ -107,11 +120,31 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             need(Permission::AnyWrite)
         }
         ClientBody::WatchHistory { request: _ } => need(Permission::Node),
+        ClientBody::Usage { query } => match &**query {
+            UsageQuery { prefix, at: _, purpose: Purpose::Report } => {
+                scatter_api::check_usage_permissions(prefix.bytes(), need)
+            }
+            // A client of one team must not use up the capacity that is reserved for quotas.
+            UsageQuery { prefix: _, at: _, purpose: Purpose::Quota | Purpose::Standby } => overview_needs(need),
+        },
+        ClientBody::Partitions { query } => {
+            let PartitionQuery { at: _, starts_with: _, limit: _ } = &**query;
+            overview_needs(need)
+        }
+        ClientBody::FindRecord { query } => {
+            let RecordQuery { key, method: _, idempotency_key: _, is_extended_put: _ } = &**query;
+            need(Permission::ReadOrWrite(key.bytes()))
+        }
         ClientBody::Wait { ask: Ask { waiter: _, key, until, ticket: _, patience_ms: _ } } => match until {
             Until::Differs { seen: _ } => need(Permission::Read(key.bytes())),
             Until::Holds { condition: _, idempotency: _ } => need(Permission::Write(key.bytes())),
         },
     }
+}
+
+/// Admits admin servers, which have `status`, and gateways, which may read all keys.
+fn overview_needs<E>(need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+    need(Permission::List(Keys::All)).or_else(|_| need(Permission::Status))
 }
 
 fn watch_needs<E>(scan: &Scan, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
@@ -187,7 +220,9 @@ fn needs_any_write<'a, E>(
 
 const fn admin_permission(request: &AdminRequest) -> Permission<'static> {
     Permission::AdminOperation(match request {
-        AdminRequest::Status | AdminRequest::GroupStatus { .. } => return Permission::Status,
+        AdminRequest::Status | AdminRequest::GroupStatus { .. } | AdminRequest::Reports => return Permission::Status,
+        // A client of one team must not replace the report of a gateway.
+        AdminRequest::LeaveReport { gateway: _, report: _ } => return Permission::List(Keys::All),
         AdminRequest::ChangeMembers { group: _, add: _, remove: _, version: _, dry_run: _ } => AdminOperation::Members,
         AdminRequest::TransferLeader { group: _, to: _, dry_run: _ } => AdminOperation::TransferLeader,
         AdminRequest::Split { group: _, at: _, range_version: _, dry_run: _ } => AdminOperation::Split,

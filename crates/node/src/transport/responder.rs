@@ -4,6 +4,7 @@
 //! flow control *window* therefore limits the total size of the unsent values. If the window is full, a read releases
 //! its value from memory and waits until earlier values have been sent. Small replies bypass the window.
 
+use super::permissions::limit_purpose;
 use super::{Inner, PeerPortRequest, TransportConfig, TransportMetrics};
 use crate::admission::Origin;
 use crate::events::plain_lock_wait;
@@ -293,6 +294,7 @@ impl Client {
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
             | ReplyBody::SessionsFound { .. }
+            | ReplyBody::Partitions { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Located { .. } => {
@@ -304,6 +306,8 @@ impl Client {
             | ReplyBody::Administered { .. }
             | ReplyBody::Woken { .. }
             | ReplyBody::NoView { .. }
+            | ReplyBody::Usage { .. }
+            | ReplyBody::Recorded { .. }
             | ReplyBody::Left => body,
         }
     }
@@ -349,7 +353,7 @@ impl Client {
         state.awake = true;
         drop(state);
         let mut batch = Vec::with_capacity(requests.len());
-        for request in requests {
+        for mut request in requests {
             self.busiest.on_request(caller);
             // Add 1 ms, because clients round their remaining time down.
             let timeout = Duration::from_millis(u64::from(request.budget_ms) + 1);
@@ -374,6 +378,7 @@ impl Client {
                 responder.send(ReplyBody::refused(Refusal::Overloaded));
                 continue;
             }
+            limit_purpose(&mut request.body, caller);
             match caller.authorize(PeerPortRequest(request)) {
                 Ok(request) => batch.push(IncomingRequest { request, responder }),
                 Err(refusal) => {
@@ -409,6 +414,7 @@ impl Client {
             ClientBody::Scan { .. }
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
+            | ClientBody::Partitions { .. }
             | ClientBody::Sessions { .. } => responder.reserved = Some(self.pages.clone().try_acquire_owned()?),
             ClientBody::Txn { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
                 responder.caller = Some(caller.clone());
@@ -448,9 +454,15 @@ fn weight(request: &ClientRequest) -> usize {
             }
             ClientBody::Locate { position } => position.position().0.len(),
             ClientBody::Cut { command } => command.to_bytes().len(),
+            ClientBody::Administer { request: scatter_wire::AdminRequest::LeaveReport { gateway, report } } => {
+                gateway.len() + report.len()
+            }
             ClientBody::LookUpSessions { ids } => size_of_val(&ids[..]),
             ClientBody::CheckSession { writable, .. } => size_of_val(&writable[..]) + writable.to_bytes().len(),
             ClientBody::WatchHistory { request } => request.to_bytes().len(),
+            ClientBody::Usage { query } => query.prefix.bytes().len() + query.at.0.len(),
+            ClientBody::Partitions { query } => query.starts_with.len() + query.at.0.len(),
+            ClientBody::FindRecord { query } => query.key.bytes().len() + query.idempotency_key.len(),
             ClientBody::Wait { .. } | ClientBody::Watch { .. } => return 0,
             ClientBody::Describe
             | ClientBody::Administer { .. }
