@@ -38,6 +38,8 @@ pub enum Command {
     Scale(crate::scale::ScaleOptions),
     /// Measure the latency of a small steady client beside noisy neighbours.
     Neighbours(crate::neighbours::NeighbourOptions),
+    /// Measure how soon a storage quota stops and readmits a team, and the CPU time that many quotas cost.
+    Quotas(crate::quotas::QuotaOptions),
     /// Measure a cold store on slow disks, a cluster with a degraded node, and a work queue.
     Field(crate::field::FieldOptions),
     /// Compare transactions, batches and counters with etcd.

@@ -17,7 +17,7 @@ use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
     backup, batches, chirp, compare, consul, coordination, deployed, field, floor, full, groups, host, interrupt, load,
-    neighbours, options, paper, process, release, scale, scans, security, sites, transactions,
+    neighbours, options, paper, process, quotas, release, scale, scans, security, sites, transactions,
 };
 
 fn main() -> ExitCode {
@@ -34,6 +34,7 @@ fn main() -> ExitCode {
         Command::Security(options) => run_security(&options),
         Command::Scale(options) => run_scale(&options),
         Command::Neighbours(options) => run_neighbours(&options),
+        Command::Quotas(options) => run_quotas(&options),
         Command::Field(options) => run_field(&options),
         Command::Transactions(options) => run_transactions(&options),
         Command::Backup(options) => run_backup(&options),
@@ -233,6 +234,12 @@ fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), BoxError
     let facts = host::Provenance::gather(&options.tables, &programs, load, None, dir.path())?;
     let table = neighbours::measure(options, &programs, dir.path())?;
     options.tables.publish(neighbours::SECTION, &(facts.markdown() + &table))
+}
+
+fn run_quotas(options: &quotas::QuotaOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    quotas::run(options, &programs, dir.path())
 }
 
 fn run_field(options: &field::FieldOptions) -> Result<(), BoxError> {

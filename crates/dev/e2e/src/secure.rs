@@ -7,6 +7,7 @@ use scatter_testbed::sites::Site;
 pub use scatter_tls::issue::AUTHORITY;
 use scatter_tls::issue::{self, Authority};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 
 /// The default cluster name.
@@ -44,6 +45,17 @@ impl Security {
         authority.sign_programs(CLUSTER, &hosts).expect("certificates");
         starter::create(dir, token::DEFAULT_LIFETIME_DAYS).expect("an auth file");
         Self { dir: dir.to_owned(), authority }
+    }
+
+    /// Replaces the auth file and the tokens with those that another release's `scatterctl` creates. A program rejects
+    /// the fields of later releases.
+    ///
+    /// # Panics
+    /// If the command fails.
+    pub fn recreate_auth_file(&self, scatterctl: &Path) {
+        std::fs::remove_file(self.path(starter::FILE)).expect("an auth file");
+        let output = Command::new(scatterctl).args(["auth", "new", "--dir"]).arg(&self.dir).output();
+        assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
     }
 
     /// Returns the path of a file in the directory.

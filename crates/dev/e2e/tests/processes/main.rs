@@ -56,6 +56,7 @@ mod sessions;
 mod short_lived;
 mod shutdown;
 mod startup;
+mod teams;
 mod tracing;
 mod transactions;
 mod tutorial;

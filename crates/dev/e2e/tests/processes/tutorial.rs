@@ -3,7 +3,8 @@
 //! In a block, `$ ` starts a command and `# ` starts a comment. The other lines are the expected output, which is
 //! compared word by word. `...` matches any words, and a timestamp or backup name matches any other. An example ID or
 //! version is bound to the real value where it first appears, and stands for that value in later commands and output.
-//! A command continues on the next line after a backslash and within single quotes.
+//! A command continues on the next line after a backslash and within single quotes. One that ends with `# repeat ...`
+//! is repeated until its output matches, and an `export` applies to all later commands.
 
 use scatter_e2e::ports::{self, Port};
 use scatter_e2e::process::Process;
@@ -36,11 +37,12 @@ impl Step {
         self.command.ends_with('\\') || self.command.matches('\'').count() % 2 == 1
     }
 
-    /// Returns true if the command only read, or failed without any effect.
+    /// Returns true if the command only read, failed without any effect, or is meant to be repeated.
     fn can_retry(&self, output: &Output) -> bool {
         match words(&self.command).as_slice() {
             ["curl", arguments @ ..] => !arguments.contains(&"-X") && !arguments.contains(&"--json"),
-            ["scatterctl", "get" | "scan" | "lookup" | "ring" | "nodes", ..] | ["grep", ..] => true,
+            ["scatterctl", "get" | "scan" | "lookup" | "ring" | "nodes" | "usage", ..] | ["grep", ..] => true,
+            _ if self.command.contains(" # repeat ") => true,
             _ => output.status.code().is_some_and(|code| RETRYABLE_EXIT_CODES.contains(&code)),
         }
     }
@@ -120,18 +122,20 @@ struct DevCluster {
     supervisor: Process,
     dir: TempDir,
     offset: u16,
+    /// The page's `export` commands so far.
+    exports: String,
     _locks: Vec<Port>,
 }
 
 impl DevCluster {
-    fn start() -> Self {
+    fn start(options: &str) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (offset, locks) = ports::reserve_shifted(&Vec::from_iter(default_ports())).expect("free ports");
-        let mut command = shell(dir.path(), &format!("exec scatterctl dev --ports {offset}"));
+        let mut command = shell(dir.path(), &format!("exec scatterctl dev --ports {offset} {options}"));
         // On a slow host, the test's polling could otherwise make the nodes busy and trigger an automatic split.
         command.env("SCATTER_NODE__CPU_MILLICORES", "64000").env("SCATTER_POLICY__SPLIT", "false");
         let supervisor = Process::start("scatterctl dev", command, &dir.path().join("dev.log"));
-        let cluster = Self { supervisor, dir, offset, _locks: locks };
+        let cluster = Self { supervisor, dir, offset, exports: String::new(), _locks: locks };
         wait::until_true("the cluster is ready", || read_log(cluster.dir.path()).contains("\nScatter is ready"));
         cluster
     }
@@ -148,7 +152,7 @@ impl DevCluster {
 
     /// Runs a command with standard error merged into standard output, and without curl's progress meter.
     fn run(&self, command: &str) -> Output {
-        shell(self.dir.path(), &format!("exec 2>&1; curl() {{ command curl -sS \"$@\"; }}; {command}"))
+        shell(self.dir.path(), &format!("exec 2>&1; curl() {{ command curl -sS \"$@\"; }}; {}{command}", self.exports))
             .env("SCATTER_GATEWAY", self.address(GATEWAY_PORT))
             .env("SCATTER_ADMIN", self.address(ADMIN_PORT))
             .output()
@@ -192,15 +196,23 @@ impl Drop for DevCluster {
 }
 
 fn check_page(page: &str) {
+    check_page_with("", page);
+}
+
+/// Checks a page on a cluster that was started with these `options` of `scatterctl dev`.
+fn check_page_with(options: &str, page: &str) {
     for program in ["curl", "jq", "zstd"] {
         if page.contains(program) && Command::new(program).arg("--version").output().is_err() {
             return scatter_e2e::skip("the tutorial", &format!("{program} is not installed"));
         }
     }
-    let cluster = DevCluster::start();
+    let mut cluster = DevCluster::start(options);
     let mut bindings = Bindings::new();
     for step in parse_steps(&cluster.with_real_ports(page)) {
         bindings = cluster.check(&step, &bindings);
+        if step.command.starts_with("export ") {
+            cluster.exports.extend([&step.command, "\n"]);
+        }
     }
 }
 
@@ -232,6 +244,11 @@ fn clients_guide_matches_real_output() {
 #[test]
 fn backup_guide_matches_real_output() {
     check_page(include_str!("../../../../../docs/how-to/backup.md"));
+}
+
+#[test]
+fn share_guide_matches_real_output() {
+    check_page_with("--secure", include_str!("../../../../../docs/how-to/share.md"));
 }
 
 #[test]

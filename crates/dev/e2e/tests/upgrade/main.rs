@@ -1,8 +1,11 @@
 //! Rolling upgrade and rollback between the last release and this checkout. `SCATTER_RELEASED` names the directory of
 //! the released executables.
 
+mod auth_file;
 mod follower;
 mod full_disk;
+#[path = "../teams/mod.rs"]
+mod teams;
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::cuts::{Cut, expect_status};
@@ -448,7 +451,9 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 
 #[test]
 fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
-    let (mut cluster, _security) = Cluster::prepare_secure(3);
+    let (mut cluster, security) = Cluster::prepare_secure(3);
+    security.recreate_auth_file(&RELEASED("scatterctl"));
+    security.call_as_operator(&mut cluster);
     cluster.nodes.iter_mut().for_each(|node| node.set_executable(RELEASED("scatter-node")));
     cluster.start_all();
     let addresses =
@@ -460,6 +465,11 @@ fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
     }
     workload.wait_progress(PROGRESS);
     workload.finish(&addresses);
+}
+
+#[test]
+fn three_teams_share_a_cluster_in_which_most_nodes_run_the_last_release() {
+    teams::run(Some(&RELEASED("")));
 }
 
 #[test]
