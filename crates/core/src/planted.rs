@@ -980,6 +980,8 @@ bugs! {
     CheckWithdrawsAllViews => "check-withdraws-all-views",
     /// A quarantined replica truncates its log, which a lagging member with the only good copy needs.
     QuarantinedTruncates => "quarantined-truncates",
+    /// A lagging voter whose snapshot request is refused asks no other member for the entries.
+    LaggardAsksOnlyLeader => "laggard-asks-only-leader",
     /// A copy's window grows although its chunks could delay a heartbeat beyond the election timeout.
     WindowDelaysHeartbeats => "window-delays-heartbeats",
     /// Timeouts do not grow with the round trip.

@@ -59,7 +59,11 @@ fn write(cluster: &mut Cluster, keys: std::ops::Range<u64>, value: fn(u64) -> St
 
 /// Destroys a value on node `C`.
 fn damage(cluster: &mut Cluster, name: &str) {
-    let (store, mut found) = (cluster.host('C').store.clone(), Vec::new());
+    damage_on(cluster, 'C', name);
+}
+
+fn damage_on(cluster: &mut Cluster, letter: char, name: &str) {
+    let (store, mut found) = (cluster.host(letter).store.clone(), Vec::new());
     let mut visit = |stored: &[u8], _: &[u8]| {
         found.extend(stored.ends_with(&key(name).position().0).then(|| stored.to_vec()));
         Visit::Continue
@@ -68,8 +72,8 @@ fn damage(cluster: &mut Cluster, name: &str) {
     let _ = store.scan(b"T", b"U", &mut visit);
     let lost = found.pop().unwrap();
     store.lose((lost.clone(), [lost, vec![0]].concat()));
-    for input in cluster.process('C').applier.review_quarantines().inputs {
-        cluster.input('C', input);
+    for input in cluster.process(letter).applier.review_quarantines().inputs {
+        cluster.input(letter, input);
     }
 }
 
@@ -136,6 +140,24 @@ fn rebuilding_replica_acknowledges_writes_and_reads_them_back() {
     cluster.run(1000);
     assert_current(&mut cluster, 10..90);
     assert!(cluster.host('C').entries_read >= 35, "the entries stayed in memory");
+}
+
+#[test]
+fn only_good_copy_gets_truncated_entries_from_a_quarantined_follower() {
+    let mut cluster = filled(random);
+    cluster.crash('C');
+    write(&mut cluster, 50..60, random);
+    // Only the leader truncates its log, and `B` never wins an election.
+    cluster.flush('A');
+    cluster.run(100);
+    let kind = Some("PreVote".to_owned());
+    cluster.network.rules.push(Rule { from: 'B', to: '*', group: None, kind, fate: Fate::Lost });
+    "AB".chars().for_each(|letter| damage_on(&mut cluster, letter, "p/10"));
+    cluster.run(100);
+    cluster.start('C');
+    cluster.run(30_000);
+    assert!("AB".chars().all(|letter| cluster.status(letter).unwrap().rebuild.is_none()), "the rebuilds have stalled");
+    assert_current(&mut cluster, 10..60);
 }
 
 #[test]

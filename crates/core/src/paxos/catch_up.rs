@@ -28,6 +28,7 @@ pub use space::Shortage;
 use crate::durable::Write;
 use crate::entry::Entry;
 use crate::message::Message;
+use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::types::{ReplicaName, Slot};
 
@@ -133,6 +134,20 @@ impl ReplicaState {
         if self.report.is_none() && self.fetch.is_none() && cx.now.instant >= self.state_asked_at {
             self.state_asked_at = cx.now.instant.after(cx.config.group_resend);
             self.send(from, Message::CatchUp { first: Slot(1) }, cx);
+        }
+    }
+
+    /// Requests entries from a random member after `sender` has refused a snapshot. A quarantined leader sends no
+    /// snapshot, and its rebuild may in turn wait for this voter's copy. Another member may still have the entries.
+    fn ask_another_for_entries(&mut self, sender: ReplicaName, cx: &mut Context<'_>) {
+        let lags = self.report.is_some() && self.is_voter() && self.rebuild.is_none() && self.stalled.is_none();
+        if !lags || cx.now.instant < self.state_asked_at || planted::on(Bug::LaggardAsksOnlyLeader) {
+            return;
+        }
+        self.state_asked_at = cx.now.instant.after(cx.config.election_max);
+        let others = self.others().into_iter().filter(|other| *other != sender);
+        if let Some(other) = others.max_by_key(|_| cx.rng.next()) {
+            self.send(other, Message::CatchUp { first: self.decided.next() }, cx);
         }
     }
 }

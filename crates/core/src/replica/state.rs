@@ -118,7 +118,7 @@ pub(crate) struct ReplicaState {
     /// The peer from which a new replica requests its initial state. It is usually the sender of the message that
     /// created this replica.
     pub(crate) inviter: Option<ReplicaName>,
-    /// The earliest time at which a replica that has no state machine yet may ask a peer for the group's state again.
+    /// The earliest time at which the replica may again ask a peer for a missing state machine or missing entries.
     pub(crate) state_asked_at: Instant,
     /// The earliest time for the next snapshot request, after a snapshot did not fit on the disk.
     pub(crate) fetch_at: Instant,

@@ -472,7 +472,11 @@ impl ReplicaState {
         let Some(index) = fetch.window.index_of(&piece, fetch.cursor.as_ref()) else { return };
         if piece.snapshot == 0 || piece.slot <= held {
             // The snapshot is no longer available, or this replica has meanwhile caught up to the snapshot's slot.
+            let is_refused = fetch.snapshot == 0 && piece.snapshot == 0;
             self.fetch = None;
+            if is_refused {
+                self.ask_another_for_entries(from, cx);
+            }
             return;
         }
         let level = if fetch.cursor.is_none() { Chunk::feature_level(&piece.chunk) } else { None };
