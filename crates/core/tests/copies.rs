@@ -147,14 +147,20 @@ fn only_good_copy_gets_truncated_entries_from_a_quarantined_follower() {
     let mut cluster = filled(random);
     cluster.crash('C');
     write(&mut cluster, 50..60, random);
-    // Only the leader truncates its log, and `B` never wins an election.
+    let written = cluster.status('A').unwrap().applied;
+    // Only `A` truncates its log, and only `A` can win an election.
     cluster.flush('A');
     cluster.run(100);
-    let kind = Some("PreVote".to_owned());
-    cluster.network.rules.push(Rule { from: 'B', to: '*', group: None, kind, fate: Fate::Lost });
+    for from in "BC".chars() {
+        let kind = Some("PreVote".to_owned());
+        cluster.network.rules.push(Rule { from, to: '*', group: None, kind, fate: Fate::Lost });
+    }
     "AB".chars().for_each(|letter| damage_on(&mut cluster, letter, "p/10"));
     cluster.run(100);
     cluster.start('C');
+    cluster.run(10_000);
+    assert!(cluster.status('C').unwrap().applied >= written, "the good copy has not caught up");
+    cluster.network.rules.clear();
     cluster.run(30_000);
     assert!("AB".chars().all(|letter| cluster.status(letter).unwrap().rebuild.is_none()), "the rebuilds have stalled");
     assert_current(&mut cluster, 10..60);

@@ -140,7 +140,7 @@ impl ReplicaState {
     /// Requests entries from a random member after `sender` has refused a snapshot. A quarantined leader sends no
     /// snapshot, and its rebuild may in turn wait for this voter's copy. Another member may still have the entries.
     fn ask_another_for_entries(&mut self, sender: ReplicaName, cx: &mut Context<'_>) {
-        let lags = self.report.is_some() && self.is_voter() && self.rebuild.is_none() && self.stalled.is_none();
+        let lags = self.report.is_some() && self.rebuild.is_none() && self.stalled.is_none();
         if !lags || cx.now.instant < self.state_asked_at || planted::on(Bug::LaggardAsksOnlyLeader) {
             return;
         }

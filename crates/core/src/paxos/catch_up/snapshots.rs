@@ -81,7 +81,10 @@ impl Fetch {
 impl Replica {
     /// Starts a snapshot transfer, because this replica lacks entries that `from` has already truncated from its log.
     pub(crate) fn on_truncated(&mut self, from: ReplicaName, through: Slot, cx: &mut Context<'_>) {
-        let barred = self.ignores_catch_up();
+        // `ask_another_for_entries` wants only entries. A leader that is merely busy has queued the snapshot request.
+        let has_asked = self.state.report.is_some() && cx.now.instant < self.state.state_asked_at;
+        let is_other = self.followed_leader().is_some_and(|leader| leader != from);
+        let barred = self.ignores_catch_up() || has_asked && is_other;
         // A new learner copies from an active leader. Another member may lag behind the leader's log, and the leader
         // extends its membership change only for the chunks that it sends itself.
         let is_new = self.state.report.is_none() && self.state.name.incarnation > Incarnation(1);
