@@ -498,6 +498,8 @@ bugs! {
     ChunksStoredOnArrival => "chunks-stored-on-arrival",
     /// A snapshot's receiver sends nothing while its window shrinks, so the sender unpins the snapshot.
     ShrinkingWindowSilent => "shrinking-window-silent",
+    /// A snapshot's receiver sends nothing while a chunk waits for its applier, so the sender truncates its log.
+    StoringReceiverSilent => "storing-receiver-silent",
     /// All incoming snapshots of a node may have several chunks in flight.
     EveryWindowWide => "every-window-wide",
     /// A request beyond the last chunk is answered as if the snapshot were gone, which unpins the log.

@@ -19,7 +19,11 @@ const CHUNK_BYTES: usize = 1500;
 
 /// Returns a cluster in which the first chunk of a snapshot with 90 values is on its way from `A` to `C`.
 fn copying(level: FeatureLevel) -> Cluster {
-    let mut cluster = filled_at(level, CHUNK_BYTES, random);
+    copying_chunks(level, CHUNK_BYTES)
+}
+
+fn copying_chunks(level: FeatureLevel, chunk_bytes: usize) -> Cluster {
+    let mut cluster = filled_at(level, chunk_bytes, random);
     assert_eq!(cluster.level('A'), Some(level));
     cluster.crash('C');
     write(&mut cluster, 50..100, random);
@@ -109,6 +113,35 @@ fn slow_store_stops_the_sender() {
     assert_eq!(chunks_sent(&cluster), 1, "only the chunk at the applier has left the window");
     cluster.hold_apply('C', false);
     assert!(finish(&mut cluster) <= 5);
+}
+
+#[test]
+fn busy_applier_needs_no_second_copy() {
+    // With the larger size, the waiting chunk is the last one.
+    for chunk_bytes in [CHUNK_BYTES, 1 << 20] {
+        let mut cluster = copying_chunks(FeatureLevel::GROWTH, chunk_bytes);
+        cluster.hold_apply('C', true);
+        cluster.network.extra_latency_ms = 0;
+        cluster.run(15_000);
+        write(&mut cluster, 100..110, random);
+        cluster.flush('A');
+        cluster.run(100);
+        cluster.hold_apply('C', false);
+        finish(&mut cluster);
+    }
+}
+
+#[test]
+fn hung_applier_does_not_pin_the_log() {
+    let mut cluster = copying(FeatureLevel::GROWTH);
+    let slot = cluster.status('A').unwrap().applied;
+    cluster.hold_apply('C', true);
+    cluster.network.extra_latency_ms = 0;
+    cluster.run(35_000);
+    write(&mut cluster, 100..110, random);
+    cluster.flush('A');
+    cluster.run(100);
+    assert!(cluster.host('A').disk.recovered().replicas[0].truncated > slot);
 }
 
 #[test]

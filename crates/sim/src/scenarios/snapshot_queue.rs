@@ -20,6 +20,7 @@ impl World {
     /// I20: every replica gets its snapshot despite continuous load. I51: the snapshots are served in request order.
     pub(super) fn serve_many_snapshots(&mut self) -> CheckResult {
         self.workload.grow_keys(KEYS);
+        self.limit_apply_jitter();
         self.workload.continuous = true;
         let served = self.queue_snapshots();
         self.workload.continuous = false;

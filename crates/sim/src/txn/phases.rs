@@ -198,7 +198,7 @@ impl World {
     }
 
     /// Simulated nodes have no backpressure, so clients without think time would swamp a slow applier.
-    pub(super) fn limit_apply_jitter(&mut self) {
+    pub(crate) fn limit_apply_jitter(&mut self) {
         self.plan.speed.apply_jitter = self.plan.speed.apply_jitter.min(MILLISECOND);
     }
 

@@ -53,10 +53,11 @@ pub(crate) struct Fetch {
 }
 
 impl Fetch {
-    /// Returns the cursor of a request that keeps the sender's snapshot pinned without asking for a chunk.
+    /// Returns the cursor of a request that keeps the sender's snapshot and log pinned without asking for a chunk.
+    /// After the last chunk, only the log stays pinned.
     fn keep_alive(&self) -> Option<Bytes> {
-        let base = self.cursor.clone().filter(|_| self.is_pipelined)?;
-        Some(WindowRequest::Keep { base }.to_cursor())
+        let request = self.cursor.clone().map_or(WindowRequest::Release, |base| WindowRequest::Keep { base });
+        self.is_pipelined.then(|| request.to_cursor())
     }
 
     /// Returns true if the sender's data is arriving, so that a repeated request would probably send a chunk twice.
@@ -82,8 +83,10 @@ impl Replica {
     /// Starts a snapshot transfer, because this replica lacks entries that `from` has already truncated from its log.
     pub(crate) fn on_truncated(&mut self, from: ReplicaName, through: Slot, cx: &mut Context<'_>) {
         // `ask_another_for_entries` wants only entries. A leader that is merely busy has queued the snapshot request.
+        // A learner's snapshot is welcome, because a quarantined leader cannot hand over to a learner.
         let has_asked = self.state.report.is_some() && cx.now.instant < self.state.state_asked_at;
-        let is_other = self.followed_leader().is_some_and(|leader| leader != from);
+        let is_other =
+            self.followed_leader().is_some_and(|leader| leader != from) && self.state.member_votes(from.node);
         let barred = self.ignores_catch_up() || has_asked && is_other;
         // A new learner copies from an active leader. Another member may lag behind the leader's log, and the leader
         // extends its membership change only for the chunks that it sends itself.
@@ -342,14 +345,13 @@ impl ReplicaState {
         if cx.now.instant < fetch.deadline {
             return;
         }
-        if fetch.storing {
-            fetch.deadline = cx.now.instant.after(cx.config.snapshot_timeout);
-            return;
-        }
-        if fetch.may_be_arriving(cx) {
+        if fetch.storing || fetch.may_be_arriving(cx) {
             fetch.deadline = cx.now.instant.after(cx.config.snapshot_timeout / 4);
             let (from, snapshot) = (fetch.from, fetch.snapshot);
-            if let Some(cursor) = fetch.keep_alive() {
+            // A busy applier must not lose its snapshot, and a hung one must not pin the sender's log forever.
+            let is_hung = cx.now.instant.since(fetch.asked_at) >= cx.config.snapshot_timeout * 2;
+            let is_hung = is_hung.or_bug(Bug::StoringReceiverSilent, || fetch.storing);
+            if let Some(cursor) = fetch.keep_alive().filter(|_| !is_hung) {
                 self.send(from, Message::SnapshotPull { snapshot, cursor: Some(cursor) }, cx);
             }
             return;
@@ -511,11 +513,10 @@ impl ReplicaState {
             return;
         }
         let Some(fetch) = &mut self.fetch else { return };
+        (fetch.asked_at, fetch.deadline) = (now, now.after(cx.timeout(from.node, cx.config.snapshot_timeout / 4)));
         let cursors = if let Some(after) = &piece.after {
-            (fetch.asked_at, fetch.deadline) = (now, now.after(cx.timeout(from.node, cx.config.snapshot_timeout / 4)));
             fetch.window.fill(after, fetch.is_pipelined && cx.grants_window(replica.group, from.node), now)
         } else {
-            fetch.deadline = now.after(cx.config.snapshot_timeout);
             fetch.window.close();
             Vec::from_iter(is_window_reply(&piece).then(|| WindowRequest::Release.to_cursor()))
         };
