@@ -2,7 +2,7 @@
 
 mod operator;
 
-pub use operator::audit_ended_session;
+pub use operator::audit_session_delete;
 
 use crate::backend::{Backend, SessionAction, SessionReply, SessionRequest};
 use crate::metrics::RequestKind;
@@ -96,9 +96,7 @@ impl<'a> SessionOperation<'a> {
             SessionAction::Inspect(id) if is_operator => {
                 return operator()?.inspect(id).await.map(json).map_err(failed);
             }
-            SessionAction::End(id) if is_operator => {
-                return operator()?.end(id).await.map(|()| reply::no_content()).map_err(failed);
-            }
+            SessionAction::End(id) if is_operator => return operator()?.end(id).await,
             SessionAction::End(id) => check_bindings(backend, caller, id, deadline).await?,
             SessionAction::KeepAlive(id) => guard.check_keep_alive(id).await?,
             _ => {}

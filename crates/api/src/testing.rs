@@ -54,6 +54,7 @@ struct State {
     changed: HashMap<Key, Version>,
     injected: VecDeque<InjectedResult>,
     usage_failure: Option<Failure>,
+    usage_error: Option<u64>,
     writes: Vec<WriteRequest>,
     records_writes: bool,
     cuts: HashMap<CutId, View>,
@@ -114,6 +115,11 @@ impl MemoryBackend {
     /// Makes `usage`, `largest_partitions` and `is_recorded` fail, until this is called with `None`.
     pub fn fail_usage(&self, failure: Option<Failure>) {
         self.state.lock().usage_failure = failure;
+    }
+
+    /// Makes `usage` inexact and too high by this many keys, until this is called with `None`.
+    pub fn estimate_usage(&self, extra_keys: Option<u64>) {
+        self.state.lock().usage_error = extra_keys;
     }
 
     /// Starts recording write requests for [`Self::writes`].
@@ -262,7 +268,7 @@ impl Backend for MemoryBackend {
         state.usage_failure.clone().map_or(Ok(()), Err)?;
         let keys = state.keys.iter().filter(|(key, it)| key.bytes().starts_with(&request.prefix) && !it.is_expired());
         let (keys, bytes) = keys.fold((0, 0), |(keys, bytes), (key, stored)| (keys + 1, bytes + stored.bytes(key)));
-        Ok(Usage { keys, bytes, is_exact: true })
+        Ok(Usage { keys: keys + state.usage_error.unwrap_or(0), bytes, is_exact: state.usage_error.is_none() })
     }
 
     async fn largest_partitions(&self, request: Authorized<LargestRequest>) -> Result<Vec<PartitionUsage>, Failure> {

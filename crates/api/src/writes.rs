@@ -2,6 +2,7 @@
 
 mod audit;
 mod meters;
+mod names;
 
 pub use audit::{Effect, WriteAudit};
 
@@ -122,6 +123,7 @@ impl<B: Backend> Writes<B> {
             Action::Get | Action::Delete => None,
             action => self.meters.record(caller, request, key, Amount::of_put(key, action.value_bytes())),
         });
+        // A release needs an existing key, and cannot enlarge its value and metadata beyond 128 bytes.
         let Some(excess) = excess.filter(|_| !Part::whole(transaction.clone()).is_release()) else { return Ok(()) };
         let record = request.idempotency_key.is_some().then(|| RecordRequest::Txn(TxnRequest::clone(request)));
         Box::pin(self.admit_retry(caller, record.map(|record| request.derive(record)), excess)).await

@@ -2,7 +2,7 @@
 //! the queue are dropped and counted.
 
 use crate::escape_controls;
-use crate::rejection::{Rejection, RejectionKind};
+use crate::rejection::Rejection;
 use parking_lot::Mutex;
 use scatter_tls::FileError;
 use serde_json::{Value, json};
@@ -23,8 +23,19 @@ const MAX_QUEUED_LINES: usize = 4096;
 /// The maximum number of separate rejection counters per minute. Further clients are counted together as `(others)`.
 const MAX_REJECTION_KEYS: usize = 1024;
 
+/// The maximum number of lines per minute for the refused writes of one user and address, and the kind of the rest.
+const MAX_REFUSED_WRITE_LINES: u64 = 10;
+const REFUSED_WRITE: &str = "write";
+
 /// The user name, client address and kind by which rejections are grouped.
-type RejectionKey = (String, Option<IpAddr>, RejectionKind);
+type RejectionKey = (String, Option<IpAddr>, &'static str);
+
+/// The rejections of one [`RejectionKey`].
+#[derive(Default)]
+struct Repeats {
+    logged: u64,
+    suppressed: u64,
+}
 
 /// The audit log of a program.
 #[derive(Default)]
@@ -32,9 +43,8 @@ pub struct Audit {
     /// The queue to the file writer thread, or `None` if lines go to the program's log.
     lines: Option<SyncSender<String>>,
     dropped: Arc<AtomicU64>,
-    /// For each user, address and kind of rejection: the number of repeats that were counted instead of logged since
-    /// the last call of `log_summary`.
-    repeats: Mutex<HashMap<RejectionKey, u64>>,
+    /// The rejections since the last call of `log_summary`.
+    repeats: Mutex<HashMap<RejectionKey, Repeats>>,
 }
 
 impl Audit {
@@ -77,14 +87,7 @@ impl Audit {
     /// Logs the first rejection for each combination of user, address and kind. Repeats are counted instead of logged,
     /// and `log_summary` later reports the count.
     pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, rejection: &Rejection) {
-        let mut repeats = self.repeats.lock();
-        let mut key = (caller.to_owned(), from, rejection.kind);
-        if repeats.len() >= MAX_REJECTION_KEYS && !repeats.contains_key(&key) {
-            key = ("(others)".to_owned(), None, rejection.kind);
-        }
-        let is_first = *repeats.entry(key).and_modify(|count| *count += 1).or_default() == 0;
-        drop(repeats);
-        if is_first {
+        if self.admit(caller, from, rejection.kind.name(), 1) {
             self.record(
                 event,
                 json!({ "caller": caller, "from": from, "kind": rejection.kind.name(), "text": rejection.text }),
@@ -92,13 +95,30 @@ impl Audit {
         }
     }
 
+    /// Returns true if a line about a refused write may be logged. Otherwise the line is counted as a repeat.
+    pub(crate) fn admit_refused_write(&self, caller: &str, from: Option<IpAddr>) -> bool {
+        self.admit(caller, from, REFUSED_WRITE, MAX_REFUSED_WRITE_LINES)
+    }
+
+    fn admit(&self, caller: &str, from: Option<IpAddr>, kind: &'static str, max_lines: u64) -> bool {
+        let mut all = self.repeats.lock();
+        let mut key = (caller.to_owned(), from, kind);
+        if all.len() >= MAX_REJECTION_KEYS && !all.contains_key(&key) {
+            key = ("(others)".to_owned(), None, kind);
+        }
+        let Repeats { logged, suppressed } = all.entry(key).or_default();
+        let is_admitted = *logged < max_lines;
+        *(if is_admitted { logged } else { suppressed }) += 1;
+        is_admitted
+    }
+
     /// Logs and resets the counts of repeated rejections. Call this once a minute.
     pub fn log_summary(&self) {
         let repeats = std::mem::take(&mut *self.repeats.lock());
-        for ((caller, from, kind), count) in repeats.into_iter().filter(|(_, count)| *count > 0) {
+        for ((caller, from, kind), repeats) in repeats.into_iter().filter(|(_, repeats)| repeats.suppressed > 0) {
             self.record(
                 "more_refusals",
-                json!({ "caller": caller, "from": from, "kind": kind.name(), "count": count }),
+                json!({ "caller": caller, "from": from, "kind": kind, "count": repeats.suppressed }),
             );
         }
     }

@@ -1,7 +1,6 @@
 //! Authorization: checks each request against the user's roles and limits.
 
 use crate::auth::{Auth, Credential};
-use crate::counters::STORAGE_QUOTA;
 use crate::limits::{Account, BandwidthMeter, RequestPermit};
 use crate::permission::{AdminOperation, Keys, Permission, RequiresPermissions};
 use crate::prefixes::Prefixes;
@@ -140,7 +139,6 @@ impl Caller {
         if self.0.user.may(permission) {
             return Ok(());
         }
-        // Anonymous clients must not be able to flood the audit log.
         if let Permission::Write(key) = permission
             && self.0.is_enforced
             && self.0.user.is_authenticated
@@ -151,11 +149,24 @@ impl Caller {
         Err(self.0.user.rejection(permission))
     }
 
-    /// Returns true if the user may inspect and end the sessions of others. Unlike [`Self::may`], this needs the
-    /// permission in `observe` mode too, because it changes the effect of requests that are allowed anyway.
+    /// Returns true if the user may list the sessions of all users. Unlike [`Self::may`], this needs the permission in
+    /// `observe` mode too.
     #[must_use]
     pub fn manages_sessions(&self) -> bool {
         self.0.user.may(Permission::Sessions)
+    }
+
+    /// Returns true if requests that are limited to the user's own sessions extend to those of others. This changes the
+    /// effect of requests that are allowed anyway, so a role must grant it, and authentication must not be off.
+    #[must_use]
+    pub fn reaches_all_sessions(&self) -> bool {
+        self.manages_sessions() && !matches!(self.0.credential, Credential::NotRequired)
+    }
+
+    /// Returns the label of the user's team in metrics, and the address of an anonymous client.
+    #[must_use]
+    pub fn team(&self) -> (&str, Option<IpAddr>) {
+        (self.0.user.team(), self.identity().1)
     }
 
     /// Returns the `[prefix]` entries of the auth file. They apply to every client, in every mode.
@@ -166,7 +177,7 @@ impl Caller {
 
     /// Counts a write that the quota of `prefix` has refused.
     pub fn count_storage_refusal(&self, prefix: &str) {
-        self.0.auth.counters().count_refusal(prefix, STORAGE_QUOTA);
+        self.0.auth.counters().count_storage_refusal(self.0.user.team(), prefix);
     }
 
     fn record_rejection(&self, event: &str, rejection: &Rejection) {
@@ -350,7 +361,10 @@ impl Caller {
     }
 
     /// Audits a write of `keys`, with the members of the JSON object `fields`. Many keys take several lines.
+    ///
+    /// A client can cause refusals without a permission and at no cost, so only a few per minute are logged.
     pub fn audit_write(&self, mut keys: &[&[u8]], fields: &Value) {
+        let is_refused = fields["outcome"] == "refused";
         while !keys.is_empty() {
             let (mut texts, mut encoded, mut bytes) = (Vec::new(), Vec::new(), 0);
             while bytes < MAX_AUDITED_KEY_BYTES
@@ -361,6 +375,9 @@ impl Caller {
                     Ok(text) => texts.push(text),
                     Err(_) => encoded.push(STANDARD.encode(key)),
                 }
+            }
+            if is_refused && !self.0.auth.audit().admit_refused_write(self.name(), self.0.address) {
+                return;
             }
             let mut line = fields.clone();
             line["keys"] = texts.into();

@@ -1,6 +1,6 @@
 //! Per-user rate and connection limits, and fair sharing of in-flight requests. Limits apply per process.
 
-use crate::counters::Counters;
+use crate::counters::{Counters, RequestCounters};
 use crate::rejection::Rejection;
 use crate::user::ANYONE;
 use scatter_protocol::admission::Limiter;
@@ -64,7 +64,7 @@ pub(crate) struct Account {
     name: String,
     limits: Limits,
     opened: Instant,
-    requests: Arc<AtomicU64>,
+    requests: RequestCounters,
     /// The time at which the user's transfers so far would finish if they ran exactly at the bandwidth limit, in
     /// nanoseconds since the account was created. Bytes are charged after the transfer, so a user can temporarily
     /// exceed the limit.
@@ -136,7 +136,7 @@ impl Account {
 
     /// Counts one request against the request rate limit.
     fn count_request(&self, until: &AtomicU64) -> Result<(), Rejection> {
-        self.requests.fetch_add(1, Relaxed);
+        self.requests.add(1);
         let Some(rate) = self.limits.requests_per_second.map(NonZeroU64::from) else { return Ok(()) };
         let (now, cost) = (self.age_nanos(), cost_nanos(1, rate));
         let latest = now + BURST.as_nanos() as u64 - cost;
@@ -148,7 +148,7 @@ impl Account {
 
     /// Counts requests against the request rate limit, even if they exceed it.
     pub(crate) fn charge_requests(&self, count: u64) {
-        self.requests.fetch_add(count, Relaxed);
+        self.requests.add(count);
         if let Some(rate) = self.limits.requests_per_second {
             self.charge(&self.requests_until, count, rate.into());
         }

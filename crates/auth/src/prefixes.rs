@@ -13,6 +13,9 @@ use toml::{Spanned, Value};
 /// The maximum number of `[prefix]` entries.
 const MAX_ENTRIES: usize = 10_000;
 
+/// The value of a limit that overrides an inherited one.
+const UNLIMITED: &str = "unlimited";
+
 /// The storage limits of a prefix. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Quota {
@@ -64,11 +67,15 @@ impl Prefixes {
                 let limit = format!("{MAX_ENTRIES} `[prefix]` entries, {MAX_TEMPLATES} of them with a placeholder");
                 return Err(error_at(text, format!("the file may have at most {limit}")));
             }
-            let keys = limit("keys", entry.keys.as_ref(), parse_count)?;
-            let quota = Quota { keys, bytes: limit("bytes", entry.bytes.as_ref(), parse_size)? };
+            let keys = Limit::parse("keys", entry.keys.as_ref(), parse_count)?;
+            let bytes = Limit::parse("bytes", entry.bytes.as_ref(), parse_size)?;
+            let rule = move |inherited: PrefixRule| PrefixRule {
+                quota: Quota { keys: keys.or(inherited.quota.keys), bytes: bytes.or(inherited.quota.bytes) },
+                audit: entry.audit.unwrap_or(inherited.audit),
+            };
             all.has_audit |= entry.audit == Some(true);
             let Some(template) = template else {
-                exact.push((text.get_ref(), quota, entry.audit));
+                exact.push((text.get_ref(), rule));
                 continue;
             };
             let is_nested = |other: &Template| other.is_aligned_with(&template) && !other.has_same_prefixes(&template);
@@ -77,13 +84,12 @@ impl Prefixes {
             {
                 return Err(error_at(text, format!("`{template}` and `{other}` could match the same prefix")));
             }
-            all.templates.push((template, PrefixRule { quota, audit: entry.audit.unwrap_or(false) }));
+            all.templates.push((template, rule(PrefixRule::default())));
         }
-        for (prefix, quota, audit) in exact {
-            // An entry that only raises a team's quota must not end its auditing.
-            let audit = audit.unwrap_or_else(|| all.rule(prefix).is_some_and(|rule| rule.audit));
+        for (prefix, rule) in exact {
+            let inherited = all.rule(prefix).unwrap_or_default();
             all.longest = all.longest.max(prefix.len());
-            all.exact.insert(prefix.clone(), PrefixRule { quota, audit });
+            all.exact.insert(prefix.clone(), rule(inherited));
         }
         Ok(all)
     }
@@ -113,6 +119,13 @@ impl Prefixes {
         self.covering(prefix.as_bytes()).find(|(found, _)| *found == prefix).map(|(_, rule)| rule)
     }
 
+    /// Returns the template that gives `prefix` its rule, or `None` if the prefix has an exact entry or no rule.
+    #[must_use]
+    pub fn template_of(&self, prefix: &str) -> Option<&Template> {
+        let matches = |template: &&Template| template.prefix_of(prefix.as_bytes()) == Some(prefix);
+        self.templates().map(|(template, _)| template).find(matches).filter(|_| !self.exact.contains_key(prefix))
+    }
+
     /// Returns each prefix of `key` that has a rule.
     pub fn covering<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a str, PrefixRule)> {
         let start = key[..key.len().min(self.longest)].utf8_chunks().next().map_or("", |chunk| chunk.valid());
@@ -131,16 +144,36 @@ impl Prefixes {
     }
 }
 
-fn limit(
-    name: &str,
-    value: Option<&Spanned<Value>>,
-    parse: fn(&str) -> Result<NonZeroU64, String>,
-) -> Result<Option<u64>, ParseError> {
-    let Some(value) = value else { return Ok(None) };
-    let parsed = match value.get_ref() {
-        Value::String(text) => parse(text),
-        Value::Integer(number) => parse(&number.to_string()),
-        _ => Err("must be a whole number or a string".to_owned()),
-    };
-    parsed.map(|limit| Some(limit.get())).map_err(|problem| error_at(value, format!("`{name}` {problem}")))
+/// The field `keys` or `bytes` of an entry.
+#[derive(Clone, Copy)]
+enum Limit {
+    Unset,
+    Unlimited,
+    Of(NonZeroU64),
+}
+
+impl Limit {
+    fn parse(
+        name: &str,
+        value: Option<&Spanned<Value>>,
+        parse: fn(&str) -> Result<NonZeroU64, String>,
+    ) -> Result<Self, ParseError> {
+        let Some(value) = value else { return Ok(Self::Unset) };
+        let parsed = match value.get_ref() {
+            Value::String(text) if text == UNLIMITED => return Ok(Self::Unlimited),
+            Value::String(text) => parse(text),
+            Value::Integer(0) => Err(format!("must be at least 1; write \"{UNLIMITED}\" for no limit")),
+            Value::Integer(number) => parse(&number.to_string()),
+            _ => Err("must be a whole number or a string".to_owned()),
+        };
+        parsed.map(Self::Of).map_err(|problem| error_at(value, format!("`{name}` {problem}")))
+    }
+
+    const fn or(self, inherited: Option<u64>) -> Option<u64> {
+        match self {
+            Self::Unset => inherited,
+            Self::Unlimited => None,
+            Self::Of(limit) => Some(limit.get()),
+        }
+    }
 }

@@ -43,6 +43,8 @@ pub(crate) struct User {
     pub(crate) limits: Limits,
     /// The first prefix that the user's claims have given. All users with this prefix share their limits.
     pub(crate) derived_prefix: Option<String>,
+    /// The name of the first matching entry. Many subjects of JWTs can share one entry.
+    pub(crate) entry: Option<String>,
     /// The Unix time in seconds at which the credential expires.
     pub(crate) expires_at: Option<u64>,
     /// The error if the credential is invalid. Such a user does not even get the roles of anonymous clients (`anyone`),
@@ -60,7 +62,8 @@ impl User {
         }
         let limits = entries.iter().map(|entry| entry.limits).reduce(Limits::wider);
         let limits = limits.or(anyone.map(|entry| entry.limits)).unwrap_or_default();
-        Self { name: name.to_owned(), is_authenticated: name != ANYONE, roles, limits, ..Self::default() }
+        let entry = entries.first().map(|entry| entry.name.clone());
+        Self { name: name.to_owned(), is_authenticated: name != ANYONE, roles, limits, entry, ..Self::default() }
     }
 
     /// Adds the prefixes that the roles derive from the claims of the user's JWT.
@@ -80,7 +83,7 @@ impl User {
     /// Returns the label of the user's team in metrics.
     pub(crate) fn team(&self) -> &str {
         let owned = || self.roles.iter().find_map(|role| role.team.as_ref());
-        self.derived_prefix.as_ref().or_else(owned).unwrap_or(&self.name)
+        self.derived_prefix.as_ref().or_else(owned).or(self.entry.as_ref()).unwrap_or(&self.name)
     }
 
     /// Lists the user's patterns for `GET /v1/auth`. The pattern `*` is the empty prefix.

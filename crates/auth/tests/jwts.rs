@@ -327,3 +327,13 @@ async fn a_claim_gives_a_team_its_own_prefix_and_rate_limit() {
     let flat = claims(json!({ "kubernetes.io/namespace": "flat" }));
     assert!(fixture.caller(&signed(&fixture.key, "1", &flat)).may(Permission::Write(b"ns-flat/a")));
 }
+
+#[tokio::test]
+async fn the_subjects_of_one_entry_are_one_team() {
+    let fixture = Fixture::new().await;
+    for subject in ["a", "b"] {
+        assert!(fixture.caller(&signed(&fixture.key, "1", &claims(json!({ "sub": subject })))).admit(true).is_ok());
+    }
+    let counts = Vec::from_iter(fixture.auth.requests_by_team().into_iter().map(|(_, count)| count));
+    assert_eq!(counts, [0, 2]);
+}

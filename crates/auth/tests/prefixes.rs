@@ -17,7 +17,8 @@ fn invalid_entries_name_their_line() {
         ("prefix.'a/'.bytes = '10G'", "`bytes` has an ambiguous unit"),
         ("prefix.'a/'.bytes = 1.5", "whole number or a string"),
         ("prefix.'a/'.keys = -1", "`keys` is not a positive number"),
-        ("prefix.'a/'.keys = 0", "omit it"),
+        ("prefix.'a/'.keys = 0", "write \"unlimited\""),
+        (&format!("prefix.'{}'.keys = 1", "a/".repeat(33)), "32 slashes"),
         ("prefix.'a/'.size = 1", "unknown field `size`"),
         ("prefix = { 'a-{x}/' = {}, 'a-b{x}/' = {} }", "could match the same prefix"),
         ("prefix = { 'a-{x}/' = {}, 'a-{y}/' = {} }", "could match the same prefix"),
@@ -73,7 +74,7 @@ fn documented_entries_are_valid() {
 fn rules_nest_and_exact_entries_override_templates() {
     let text = "[prefix.'a/']\nkeys = 1\n[prefix.'a/b/']\nbytes = '2 kB'\naudit = true\n\
         [prefix.'ns-{n}/']\nkeys = 3\nbytes = 5\naudit = true\n[prefix.'ns-big/']\nkeys = 4\n\
-        [prefix.'ns-free/']\naudit = false";
+        [prefix.'ns-free/']\naudit = false\n[prefix.'ns-many/']\nkeys = 'unlimited'";
     let policy = Policy::read(None, file(text).path()).unwrap();
     let prefixes = policy.prefixes();
     for (key, expected, is_audited) in [
@@ -91,7 +92,8 @@ fn rules_nest_and_exact_entries_override_templates() {
     }
     let quota = |prefix| prefixes.rule(prefix).map(|rule| rule.quota);
     assert_eq!(quota("ns-x/"), Some(Quota { keys: Some(3), bytes: Some(5) }));
-    assert_eq!((quota("ns-big/"), quota("ns-x/y/")), (Some(Quota { keys: Some(4), bytes: None }), None));
+    assert_eq!((quota("ns-big/"), quota("ns-x/y/")), (Some(Quota { keys: Some(4), bytes: Some(5) }), None));
+    assert_eq!((quota("ns-free/"), quota("ns-many/")), (quota("ns-x/"), Some(Quota { keys: None, bytes: Some(5) })));
 }
 
 #[test]
@@ -129,4 +131,22 @@ fn a_user_sees_its_patterns_and_counts_for_its_team() {
     assert!(auth.refusals_by_team().contains(&("search/".to_owned(), "forbidden", 1)));
     let everything = json!([{ "prefix": "", "read": true, "write": true }]);
     assert_eq!(Auth::default().peer(None, None).describe()["prefixes"], everything);
+}
+
+#[test]
+fn a_team_with_many_users_or_full_prefixes_leaves_labels_for_others() {
+    let users = Vec::from_iter((0..=300).map(|number| (number, token::generate(1))));
+    let entries = String::from_iter(users.iter().map(|(number, (_, line))| {
+        ["who.u", &number.to_string(), " = { roles = ['", ["a", "b"][number / 300], "'], tokens = ['", line, "'] }\n"]
+            .concat()
+    }));
+    let auth = load(Mode::On, &file(&format!("role.a.own = ['a/']\nrole.b.own = ['b/']\n{entries}")));
+    for (number, (token, _)) in &users {
+        let caller = auth.connection(None, None).caller(Credentials::One(format!("Bearer {token}").as_bytes()));
+        assert!(caller.admit(true).is_ok());
+        caller.count_storage_refusal(&format!("full/{number}/"));
+    }
+    let expected = [("(others)", 0), ("a/", 300), ("b/", 1)].map(|(team, count)| (team.to_owned(), count));
+    assert_eq!(auth.requests_by_team(), expected);
+    assert!(auth.refusals_by_team().contains(&("full/300/".to_owned(), "storage_quota", 1)));
 }

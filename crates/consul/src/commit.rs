@@ -200,11 +200,13 @@ impl Call<'_> {
 /// The release of a lock: its key, the write, and the entry that the write replaces.
 type Release<'a> = (&'a Key, &'a Action, &'a Entry);
 
-/// Returns the releases of a plan that only releases locks and deletes keys. Storage quotas never refuse such a plan.
+/// Returns the releases of a plan that only releases locks and deletes keys. Storage quotas never refuse such a plan,
+/// so a write that enlarges a value beyond [`MAX_RELEASE_BYTES`] does not count as a release.
 fn released<'a>(plan: &'a Plan, before: &'a State) -> Option<Vec<Release<'a>>> {
     let release = |(key, action): (&'a Key, &'a Action)| {
         let unbinds = matches!(action.lifetime(), Some(Lifetime::Unbound { .. }));
-        Some((key, action, before.get(key)?.as_ref().filter(|entry| unbinds && entry.session.is_some())?))
+        let held = before.get(key)?.as_ref().filter(|entry| unbinds && entry.session.is_some())?;
+        (action.value()?.len() <= held.stored_bytes.max(MAX_RELEASE_BYTES)).then_some((key, action, held))
     };
     plan.writes.iter().filter(|(_, action)| **action != Action::Delete).map(release).collect()
 }

@@ -82,6 +82,8 @@ pub(crate) fn any_session_id(text: &str) -> Result<SessionId, Problem> {
 pub(crate) struct Entry {
     /// `None` if the value is not needed.
     pub(crate) value: Option<Bytes>,
+    /// The size of the stored value, even if `value` has been dropped.
+    pub(crate) stored_bytes: usize,
     pub(crate) meta: Bytes,
     pub(crate) session: Option<SessionId>,
     pub(crate) created: Option<Version>,
@@ -93,6 +95,7 @@ pub(crate) struct Entry {
 impl Entry {
     pub(crate) fn new(version: Version, value: Option<Bytes>, attributes: &Attributes) -> Self {
         Self {
+            stored_bytes: value.as_ref().map_or(0, Bytes::len),
             value,
             meta: Bytes::copy_from_slice(attributes.meta()),
             session: attributes.session(),

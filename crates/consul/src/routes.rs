@@ -88,7 +88,7 @@ impl Consul {
 
     async fn route(&self, call: &mut Call<'_>, head: &Parts, body: RequestBody) -> Answer {
         let (method, (family, rest)) = (&head.method, route_of(head.uri.path()));
-        if !(family == "session" && call.caller.manages_sessions()) {
+        if !(family == "session" && call.caller.reaches_all_sessions()) {
             call.caller.precheck(Permission::SomeKey)?;
         }
         self.check_scope(call)?;

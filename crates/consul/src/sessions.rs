@@ -12,7 +12,7 @@ use crate::reply::{self, Answer};
 use crate::routes::{Call, check_default};
 use bytes::Bytes;
 use http::StatusCode;
-use scatter_api::adapter::{RequestKind, audit_ended_session, malformed};
+use scatter_api::adapter::{RequestKind, audit_session_delete, malformed};
 use scatter_api::{RangeRequest, SessionAction, SessionReply, SessionRequest};
 use scatter_auth::{Authorized, Permission};
 use scatter_protocol::attributes::{Lifetime, OnEnd};
@@ -140,7 +140,7 @@ impl Call<'_> {
 
     /// Returns the permission with which the user reads and ends sessions.
     fn session_permission(&self) -> Permission<'static> {
-        if self.caller.manages_sessions() { Permission::Sessions } else { Permission::AnyWrite }
+        if self.caller.reaches_all_sessions() { Permission::Sessions } else { Permission::AnyWrite }
     }
 
     fn authorize_session(&self, action: SessionAction) -> Result<Authorized<SessionRequest>, Problem> {
@@ -215,13 +215,13 @@ impl Call<'_> {
 
     /// Returns the terms of any user's session, if it is alive.
     pub(crate) async fn terms_of_holder(&self, id: SessionId) -> Result<Option<Terms>, Problem> {
-        Ok(self.as_owner(id, SessionAction::Inspect(id)).await?.map(|description| description.terms()))
+        Ok(self.any_live_session(id).await?.map(|description| description.terms()))
     }
 
-    /// Runs a native operation on any user's session. Returns the description if the session was alive.
-    async fn as_owner(&self, id: SessionId, action: SessionAction) -> Result<Option<Description>, Problem> {
+    /// Returns the description of any user's session, if it is alive.
+    async fn any_live_session(&self, id: SessionId) -> Result<Option<Description>, Problem> {
         let Some(description) = self.any_description(id).await? else { return Ok(None) };
-        let request = self.authorize_session_of(description.owner.clone(), action)?;
+        let request = self.authorize_session_of(description.owner.clone(), SessionAction::Inspect(id))?;
         Ok(self.finds_session(request).await?.then_some(description))
     }
 
@@ -279,10 +279,16 @@ impl Call<'_> {
             return Ok(reply::json("true"));
         }
         // Another user's session looks absent, but is still alive.
-        if !self.caller.manages_sessions() {
+        if !self.caller.reaches_all_sessions() {
             self.description(id).await?;
-        } else if let Some(ended) = Box::pin(self.as_owner(id, SessionAction::End(id))).await? {
-            audit_ended_session(&self.caller, id, &ended.owner);
+        } else if let Some(Description { owner, .. }) = Box::pin(self.any_description(id)).await?
+            && owner != self.owner()
+        {
+            let request = self.authorize_session_of(owner.clone(), SessionAction::End(id))?;
+            let audit = audit_session_delete(&self.caller, id, &owner);
+            let answer = self.finds_session(request).await.map(|_| reply::json("true"));
+            audit.end(&answer);
+            return answer;
         }
         Ok(reply::json("true"))
     }
@@ -297,8 +303,8 @@ impl Call<'_> {
         let request = RangeRequest { scan, keys_only: true, deadline: self.early_deadline() };
         // An index that is too low only ends the client's next wait early.
         let index = self.host.range_index(ready.grant.derive(request), &self.caller).await.unwrap_or(Version(1));
-        let found = if self.caller.manages_sessions() {
-            self.as_owner(id, SessionAction::Inspect(id)).await?
+        let found = if self.caller.reaches_all_sessions() {
+            self.any_live_session(id).await?
         } else {
             self.live_session(id).await?
         };
@@ -332,7 +338,7 @@ impl Call<'_> {
     }
 
     async fn render_sessions(&self, scan: &Scan, ready: &Ready<'_>, node: &str) -> Result<(Vec<u8>, Version), Stop> {
-        let (owner, is_all, copied) = (self.owner(), self.caller.manages_sessions(), Mutex::new(BTreeSet::new()));
+        let (owner, is_all, copied) = (self.owner(), self.caller.reaches_all_sessions(), Mutex::new(BTreeSet::new()));
         let append = |body: &mut Vec<u8>, rows: &Rows| {
             for (row, attributes) in rows.with_attributes().filter(|_| node == NODE_NAME) {
                 let own = row.value.and_then(Description::parse).filter(|it| is_all || it.owner == owner);
@@ -354,7 +360,7 @@ impl Call<'_> {
     async fn push_uncopied(&self, body: &mut Vec<u8>, copied: BTreeSet<SessionId>) -> Result<(), Stop> {
         let (mut from, mut count) = (None, 0);
         loop {
-            let (limit, is_all) = (MAX_BATCH as u32, self.caller.manages_sessions());
+            let (limit, is_all) = (MAX_BATCH as u32, self.caller.reaches_all_sessions());
             let list =
                 if is_all { SessionAction::ListAll { from, limit } } else { SessionAction::List { from, limit } };
             let request = self.authorize_session(list)?;

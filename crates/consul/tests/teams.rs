@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const FILE: &str = "role.app.own = ['consul/']\nrole.other.own = ['consul/']\nrole.operator.sessions = true\n\
-    prefix.'consul/app/' = { bytes = 100, audit = true }\n";
+    prefix.'consul/app/' = { bytes = 4000, audit = true }\n";
 
 struct Server {
     address: SocketAddr,
@@ -86,17 +86,24 @@ async fn eventually<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
 async fn a_full_prefix_refuses_writes_but_not_releases() {
     let server = Server::start().await;
     let (id, large) = (server.create_session().await, "x".repeat(5000));
+    assert_eq!(server.json("app", &format!("PUT /v1/kv/app/empty?acquire={id}"), "").await, true);
     assert_eq!(server.json("app", &format!("PUT /v1/kv/app/lock?acquire={id}"), &large).await, true);
-    let refused = async || Some(server.send("app", "PUT /v1/kv/app/a", "").await).filter(|(status, _)| *status == 507);
+    // An identical write would change nothing, and pass.
+    let put = async || server.send("app", "PUT /v1/kv/app/a", &rand::random::<u64>().to_string()).await;
+    let refused = async || Some(put().await).filter(|(status, _)| *status == 507);
     assert!(eventually(refused).await.1.starts_with("the prefix consul/app/ has "));
     let txn = r#"[{"KV": {"Verb": "set", "Key": "app/b"}}]"#;
     assert_eq!(server.send("app", "PUT /v1/txn", txn).await.0, 507);
     assert_eq!(server.send("app", &format!("PUT /v1/kv/app/second?acquire={id}"), "").await.0, 507);
     server.json("app", &format!("PUT /v1/session/renew/{id}"), "").await;
     assert_eq!(server.json("app", "PUT /v1/kv/elsewhere", "").await, true);
-    assert_eq!(server.json("app", &format!("PUT /v1/kv/app/lock?release={id}"), &large[1..]).await, true);
+    for (key, most) in [("empty", 4096), ("lock", large.len())] {
+        let release = format!("PUT /v1/kv/app/{key}?release={id}");
+        assert_eq!(server.send("app", &release, &"y".repeat(most + 1)).await.0, 507, "{key}");
+        assert_eq!(server.json("app", &release, &"y".repeat(most)).await, true);
+    }
     assert_eq!(server.json("app", "DELETE /v1/kv/app/?recurse", "").await, true);
-    eventually(async || (server.send("app", "PUT /v1/kv/app/a", "").await.0 == 200).then_some(())).await;
+    eventually(async || (put().await.0 == 200).then_some(())).await;
 }
 
 #[tokio::test]
@@ -134,4 +141,9 @@ async fn only_an_operator_sees_and_destroys_the_sessions_of_others() {
     }
     assert_eq!(server.json("operator", &destroy, "").await, true);
     assert_eq!(server.json("app", &info, "").await, json!([]));
+    let read = async || std::fs::read_to_string(server.directory.path().join("audit.log")).ok();
+    let text = eventually(async || read().await.filter(|it| it.contains("_ended") && it.ends_with('\n'))).await;
+    let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).filter(|it| it["owner"] == "app");
+    let lines = Value::from_iter(lines.map(|it| json!([it["event"], it["status"]])));
+    assert_eq!(lines, json!([["session_delete", null], ["session_delete_ended", 200]]));
 }

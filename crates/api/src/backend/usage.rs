@@ -24,7 +24,8 @@ pub struct Usage {
     pub keys: u64,
     /// The size of the keys, values and metadata in bytes.
     pub bytes: u64,
-    /// False while a group is recounting its share after a range change. A quota can still use the numbers.
+    /// False while a group is recounting its share after a range change. The numbers are then usually
+    /// correct, but can be far too high or too low.
     pub is_exact: bool,
 }
 

@@ -3,7 +3,7 @@
 pub use crate::metrics::RequestKind;
 pub use crate::request::{decode, malformed};
 pub use crate::scan::{folder_of, skip_folder};
-pub use crate::sessions::audit_ended_session;
+pub use crate::sessions::audit_session_delete;
 pub use crate::writes::{Effect, WriteAudit};
 
 use super::Api;

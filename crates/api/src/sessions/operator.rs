@@ -2,10 +2,14 @@
 
 use super::describe;
 use crate::backend::{Backend, Failure, Reason, SessionAction, SessionReply, SessionRequest};
+use crate::reply::{self, Access};
 use bytes::Bytes;
+use http::Response;
 use scatter_auth::{Authorized, Caller, Permission, session_owner};
 use scatter_protocol::ring::Position;
 use scatter_protocol::session::{Lookup, SessionId, SessionInfo};
+use scatter_service::Problem;
+use scatter_service::http::{AuditGuard, Body};
 use serde_json::{Value, json};
 use std::time::Instant;
 
@@ -15,6 +19,13 @@ pub(super) struct Operator<'a, B> {
     pub(super) caller: &'a Caller,
     pub(super) grant: Authorized<Permission<'static>>,
     pub(super) deadline: Instant,
+}
+
+enum Found {
+    /// The reply for one of the operator's own sessions.
+    Own(SessionReply),
+    /// The owner of another user's session.
+    Foreign(Bytes),
 }
 
 impl<B: Backend> Operator<'_, B> {
@@ -34,31 +45,33 @@ impl<B: Backend> Operator<'_, B> {
     }
 
     pub(super) async fn inspect(&self, id: SessionId) -> Result<Value, Failure> {
-        let (SessionReply::Found(session), _) = self.ask_as_owner(SessionAction::Inspect(id), id).await? else {
-            return Err(unexpected());
+        let reply = match self.ask_as_self(SessionAction::Inspect(id), id).await? {
+            Found::Own(reply) => reply,
+            Found::Foreign(owner) => self.ask(SessionAction::Inspect(id), owner).await?,
         };
+        let SessionReply::Found(session) = reply else { return Err(unexpected()) };
         self.describe(&[session]).await?.pop().ok_or_else(unexpected)
     }
 
-    pub(super) async fn end(&self, id: SessionId) -> Result<(), Failure> {
-        if let (_, Some(owner)) = self.ask_as_owner(SessionAction::End(id), id).await? {
-            audit_ended_session(self.caller, id, &owner);
-        }
-        Ok(())
+    pub(super) async fn end(&self, id: SessionId) -> Result<Response<Body>, Problem> {
+        let failed = |failure| reply::failure(failure, Access::Write { is_idempotent: true });
+        let Found::Foreign(owner) = self.ask_as_self(SessionAction::End(id), id).await.map_err(failed)? else {
+            return Ok(reply::no_content());
+        };
+        let audit = audit_session_delete(self.caller, id, &owner);
+        let answer = self.ask(SessionAction::End(id), owner).await.map(|_| reply::no_content()).map_err(failed);
+        audit.end(&answer);
+        answer
     }
 
-    /// Sends `action` for the operator's own session, or else for another user's. Then also returns that owner.
-    async fn ask_as_owner(
-        &self,
-        action: SessionAction,
-        id: SessionId,
-    ) -> Result<(SessionReply, Option<Bytes>), Failure> {
-        let absent = match self.ask(action.clone(), self.caller.session_owner().into()).await {
-            Err(failure) if failure.reason == Reason::SessionNotFound => failure,
-            reply => return Ok((reply?, None)),
-        };
-        let owner = self.owner_of(id).await?.ok_or(absent)?;
-        Ok((self.ask(action, owner.clone()).await?, Some(owner)))
+    /// Runs `action` if the session is the operator's own, or else finds its owner.
+    async fn ask_as_self(&self, action: SessionAction, id: SessionId) -> Result<Found, Failure> {
+        match self.ask(action, self.caller.session_owner().into()).await {
+            Err(absent) if absent.reason == Reason::SessionNotFound && self.caller.reaches_all_sessions() => {
+                self.owner_of(id).await?.map(Found::Foreign).ok_or(absent)
+            }
+            reply => reply.map(Found::Own),
+        }
     }
 
     async fn owner_of(&self, id: SessionId) -> Result<Option<Bytes>, Failure> {
@@ -106,9 +119,11 @@ impl<B: Backend> Operator<'_, B> {
     }
 }
 
-/// Audits that `caller` has ended a session of another user.
-pub fn audit_ended_session(caller: &Caller, id: SessionId, owner: &[u8]) {
-    caller.audit("session_ended", json!({ "session": id.to_string(), "owner": user_name(owner) }));
+/// Starts to audit that `caller` ends a session of another user. Call this before sending the request, which can take
+/// effect although it fails or is abandoned.
+#[must_use]
+pub fn audit_session_delete(caller: &Caller, id: SessionId, owner: &[u8]) -> AuditGuard {
+    AuditGuard::begin(caller, "session_delete", json!({ "session": id.to_string(), "owner": user_name(owner) }))
 }
 
 /// Returns `None` for the empty owner of anonymous clients. A name that was too long to store appears as its hash.

@@ -3,7 +3,8 @@
 //! A prefix has a meter and a task while it is being written or is above its quota. A prefix without a meter counts as
 //! below its quota.
 
-use crate::backend::{Backend, UsageRequest};
+use super::names::{Names, Origin};
+use crate::backend::{Backend, Usage, UsageRequest};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use scatter_auth::{Authorized, Caller, Quota};
@@ -35,6 +36,9 @@ const FULL_PAUSE: Duration = Duration::from_millis(500);
 /// The pause once this program has written [`HURRY_SHARE`] of the remaining room.
 const HURRIED_PAUSE: Duration = Duration::from_millis(100);
 const HURRY_SHARE: f64 = 0.1;
+
+/// The share of the last known room that this program must have written before an estimate can start refusals.
+const PLAUSIBLE_SHARE: f64 = 0.1;
 
 /// The time after the last write for which a prefix is measured, because a measurement can miss the newest writes.
 const LINGER: Duration = Duration::from_secs(3);
@@ -99,8 +103,10 @@ struct Meter {
 struct State {
     /// The quota as of the latest write.
     quota: Quota,
-    /// The result of the latest successful measurement.
+    /// The result of the latest accepted measurement.
     usage: Option<Amount>,
+    /// The writes that `usage` may lack.
+    unmeasured: Amount,
     /// The writes since the start of the latest measurement, including refused ones, or `None` without any.
     written: Option<Amount>,
     /// The writes of the period before. The latest measurement may have missed them.
@@ -114,6 +120,27 @@ impl State {
     fn start_period(&mut self) -> bool {
         self.earlier = self.written.unwrap_or_default();
         self.written.take().is_some()
+    }
+
+    /// Takes the result of a measurement. Returns false for an estimate that is too doubtful to refuse writes.
+    ///
+    /// An inexact result is usually correct, but can contain a rough share of a split group, with other teams' keys.
+    fn accept(&mut self, Usage { keys, bytes, is_exact }: Usage) -> bool {
+        let (known, written) = (self.usage.unwrap_or_default(), self.unmeasured);
+        let is_plausible = |limit: Option<u64>, found: u64, known: u64, written: u64| {
+            limit.is_some_and(|limit| {
+                found >= limit && written as f64 >= limit.saturating_sub(known) as f64 * PLAUSIBLE_SHARE
+            })
+        };
+        let is_accepted = is_exact
+            || !self.quota.is_exceeded(keys, bytes)
+            || is_plausible(self.quota.keys, keys, known.keys, written.keys)
+            || is_plausible(self.quota.bytes, bytes, known.bytes, written.bytes);
+        if is_accepted {
+            self.usage = Some(Amount { keys, bytes });
+            self.unmeasured = self.written.unwrap_or_default().plus(self.earlier);
+        }
+        is_accepted
     }
 
     fn excess(&self) -> Option<Amount> {
@@ -143,6 +170,7 @@ impl Meter {
     fn record(&self, quota: Quota, amount: Amount) -> Option<Amount> {
         let mut state = self.state.lock();
         state.written = Some(state.written.unwrap_or_default().plus(amount));
+        state.unmeasured = state.unmeasured.plus(amount);
         state.quota = quota;
         let pause = state.active_pause();
         if pause < state.pause {
@@ -175,6 +203,7 @@ pub(super) struct Meters<B>(Arc<Shared<B>>);
 struct Shared<B> {
     backend: B,
     meters: RwLock<HashMap<String, Arc<Meter>>>,
+    names: Mutex<Names>,
     measurements: Semaphore,
     retries: Semaphore,
     /// The numbers of failed and successful measurements.
@@ -184,7 +213,8 @@ struct Shared<B> {
 impl<B: Backend> Meters<B> {
     pub(super) fn new(backend: B, results: Counters) -> Self {
         let (measurements, retries) = (Semaphore::new(MAX_MEASUREMENTS), Semaphore::new(MAX_RETRIES));
-        Self(Arc::new(Shared { backend, meters: RwLock::default(), measurements, retries, results }))
+        let (meters, names) = (RwLock::default(), Mutex::default());
+        Self(Arc::new(Shared { backend, meters, names, measurements, retries, results }))
     }
 
     /// Records that `request` is about to write `key`. Returns the first prefix of the key that exceeds its quota.
@@ -201,7 +231,7 @@ impl<B: Backend> Meters<B> {
         let mut first = None;
         for (prefix, rule) in caller.prefixes().covering(key.bytes()).filter(|(_, rule)| rule.quota.is_set()) {
             let known = self.0.meters.read().get(prefix).map(|meter| meter.record(rule.quota, amount));
-            let excess = known.unwrap_or_else(|| self.start(prefix, rule.quota, amount, request.derive(())));
+            let excess = known.unwrap_or_else(|| self.start(caller, prefix, rule.quota, amount, request.derive(())));
             if let Some(usage) = excess.filter(|_| first.is_none()) {
                 first = Some(Box::new(Excess { prefix: prefix.to_owned(), usage, quota: rule.quota }));
             }
@@ -210,7 +240,22 @@ impl<B: Backend> Meters<B> {
     }
 
     /// Like [`Meter::record`], for a prefix that had no meter.
-    fn start(&self, prefix: &str, quota: Quota, amount: Amount, grant: Authorized<()>) -> Option<Amount> {
+    fn start(
+        &self,
+        caller: &Caller,
+        prefix: &str,
+        quota: Quota,
+        amount: Amount,
+        grant: Authorized<()>,
+    ) -> Option<Amount> {
+        if let Some(template) = caller.prefixes().template_of(prefix) {
+            let (team, address) = caller.team();
+            let origin = Origin { template: template.to_string(), team: team.to_owned(), address };
+            if !self.0.names.lock().admit(prefix, origin, Instant::now()) {
+                self.0.results.increment(false.into());
+                return None;
+            }
+        }
         let mut meters = self.0.meters.write();
         if let Some(meter) = meters.get(prefix) {
             return meter.record(quota, amount);
@@ -236,12 +281,12 @@ impl<B: Backend> Meters<B> {
             let usage = self.measure(&prefix, &grant).await;
             drop(permit);
             has_failed = usage.is_none();
-            let is_exceeded = {
+            let may_be_exceeded = {
                 let mut state = meter.state.lock();
-                state.usage = usage.or(state.usage);
-                state.excess().is_some()
+                let is_doubted = usage.is_some_and(|usage| !state.accept(usage));
+                is_doubted || state.excess().is_some()
             };
-            if idle >= if is_exceeded { FORGET_AFTER } else { LINGER } {
+            if idle >= if may_be_exceeded { FORGET_AFTER } else { LINGER } {
                 // Writes record under the lock of the map, so none can go unnoticed.
                 let mut meters = self.0.meters.write();
                 if meter.state.lock().written.is_none() {
@@ -253,12 +298,13 @@ impl<B: Backend> Meters<B> {
         }
     }
 
-    async fn measure(&self, prefix: &str, grant: &Authorized<()>) -> Option<Amount> {
+    async fn measure(&self, prefix: &str, grant: &Authorized<()>) -> Option<Usage> {
+        self.0.names.lock().renew(prefix, Instant::now());
         let deadline = (Instant::now() + MEASUREMENT_TIMEOUT).into();
         let request = UsageRequest { prefix: Bytes::copy_from_slice(prefix.as_bytes()), is_for_quota: true, deadline };
         let usage = self.0.backend.usage(grant.derive(request)).await;
         let usage = usage.inspect_err(|failure| tracing::debug!(prefix, "cannot measure a prefix: {}", failure.detail));
         self.0.results.increment(usage.is_ok().into());
-        usage.ok().map(|usage| Amount { keys: usage.keys, bytes: usage.bytes })
+        usage.ok()
     }
 }

@@ -77,3 +77,23 @@ async fn many_long_keys_take_several_lines() {
     let lines = server.audited("write");
     assert_eq!(Vec::from_iter(lines.iter().map(|line| line["keys"].as_array().unwrap().len())), [3, 3, 3, 1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_user_cannot_flood_the_log_with_refused_writes() {
+    let server = Server::new(Mode::On, "prefix.'c/' = { audit = true, keys = 1 }");
+    server.put("c/a").await;
+    tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    for (user, status) in [("search", 403), ("root", 507)] {
+        for _ in 0..25 {
+            assert_eq!(server.respond(user, "PUT /v1/kv/c/b", &[], "").await.0, status);
+        }
+    }
+    server.send("DELETE /v1/kv/c/a").await;
+    server.auth.audit().log_summary();
+    server.respond("search", "PUT /v1/kv/c/b", &[], "").await;
+    let lines = server.audited("write");
+    let count = |user, outcome| lines.iter().filter(|it| it["caller"] == user && it["outcome"] == outcome).count();
+    assert_eq!([count("search", "refused"), count("root", "refused"), count("root", "applied")], [11, 10, 2]);
+    let more = server.audited("more_refusals");
+    assert_eq!(Vec::from_iter(more.iter().filter(|it| it["kind"] == "write").map(|it| &it["count"])), [15, 15]);
+}

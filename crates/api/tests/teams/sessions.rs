@@ -1,6 +1,8 @@
 //! Tests the permission `sessions`.
 
 use super::Server;
+use scatter_api::testing::InjectedResult;
+use scatter_api::{Failure, Reason};
 use scatter_auth::Mode;
 use serde_json::{Value, json};
 
@@ -42,17 +44,34 @@ async fn only_an_operator_lists_inspects_and_ends_the_sessions_of_others() {
         assert_eq!(server.respond("operator", &format!("DELETE {path}"), &[], "").await.0, status);
     }
     assert_eq!(users(&server, "all").await, ["root"]);
-    let lines = Value::from_iter(server.audited("session_ended").iter().map(|it| json!([it["caller"], it["owner"]])));
-    assert_eq!(lines, json!([["operator", "search"]]));
+    for (event, status) in [("session_delete", None), ("session_delete_ended", Some(204))] {
+        let lines =
+            Value::from_iter(server.audited(event).iter().map(|it| json!([it["caller"], it["owner"], it["status"]])));
+        assert_eq!(lines, json!([["operator", "search", status]]));
+    }
 }
 
 #[tokio::test]
-async fn everyone_is_an_operator_with_authentication_off_but_not_in_observe_mode() {
+async fn a_session_of_a_user_looks_absent_unless_a_role_grants_the_permission() {
     let observing = Server::new(Mode::Observe, "");
-    let end = format!("DELETE {}", create(&observing, "search").await);
-    assert_eq!(observing.send(&end).await.0, 404);
+    let path = create(&observing, "search").await;
     let open = Server::with_memory(Mode::Off, "", observing.memory.clone());
-    create(&open, "").await;
+    for (server, method) in [(&observing, "DELETE"), (&open, "GET"), (&open, "DELETE")] {
+        assert_eq!(server.send(&format!("{method} {path}")).await.0, 404, "{method}");
+    }
+    let anonymous = create(&open, "").await;
     assert_eq!(users(&open, "all").await, [json!("search"), Value::Null]);
-    assert_eq!(open.send(&end).await.0, 204);
+    assert_eq!(open.send(&format!("DELETE {anonymous}")).await.0, 204);
+}
+
+#[tokio::test]
+async fn an_end_with_an_unknown_outcome_is_audited() {
+    let server = Server::new(Mode::On, "");
+    let end = format!("DELETE {}", create(&server, "search").await);
+    // The requests that find the owner ignore an empty page.
+    (0..3).for_each(|_| server.memory.inject(InjectedResult::EmptyPage));
+    server.memory.inject(InjectedResult::Failure(Failure::unknown(Reason::Deadline, "a test")));
+    let (status, problem) = server.respond("operator", &end, &[], "").await;
+    assert_eq!(problem["outcome"], "unknown");
+    assert_eq!(Vec::from_iter(server.audited("session_delete_ended").iter().map(|it| &it["status"])), [status]);
 }

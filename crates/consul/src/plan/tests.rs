@@ -13,6 +13,7 @@ fn stored(session: Option<SessionId>) -> Option<Entry> {
     let (created, modified) = (Some(Version(5)), Some(CURRENT));
     Some(Entry {
         value: Some("old".into()),
+        stored_bytes: 3,
         meta: layout::meta(u64::MAX, 3),
         session,
         created,
