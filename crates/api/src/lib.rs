@@ -44,5 +44,5 @@ pub use permissions::{check_step_permissions, check_usage_permissions, check_wri
 pub use put_options::PutOptions;
 pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};
-pub use usage::{PrefixUsage, QuotaList, may_see_partition};
+pub use usage::{PrefixUsage, QuotaList};
 pub use watch::Watches;

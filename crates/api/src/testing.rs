@@ -276,7 +276,7 @@ impl Backend for MemoryBackend {
         state.usage_failure.clone().map_or(Ok(()), Err)?;
         let keys =
             state.keys.iter().filter(|(key, it)| key.partition().starts_with(&request.starts_with) && !it.is_expired());
-        let shares = keys.map(|(key, stored)| PartitionUsage {
+        let shares = keys.filter(|(key, _)| key.bytes().contains(&b'/')).map(|(key, stored)| PartitionUsage {
             partition: Bytes::copy_from_slice(key.partition()),
             keys: 1,
             bytes: stored.bytes(key),

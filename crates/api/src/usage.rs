@@ -9,9 +9,9 @@ use base64::Engine as _;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::request::Parts;
-use scatter_auth::{Authorized, Caller, Keys, Permission, Prefixes, Quota, Template};
+use scatter_auth::{Authorized, Caller, Permission, Prefixes, Quota, Template};
 use scatter_protocol::scan::Scan;
-use scatter_protocol::usage::{MAX_LISTED, MAX_NAME_BYTES, Prefix, top};
+use scatter_protocol::usage::{MAX_LISTED, MAX_NAME_BYTES, Prefix};
 use scatter_service::Problem;
 use scatter_service::http::Budget;
 use serde_json::{Value, json};
@@ -72,18 +72,17 @@ pub struct QuotaList {
 
 impl QuotaList {
     /// Measures the exact entries, and the prefixes with keys that match a placeholder. Lists only those that begin
-    /// with `starts_with`. `grant` must stem from the permission [`Permission::Status`] of `caller`.
+    /// with `starts_with`. `grant` must stem from [`Permission::Status`].
     pub async fn measure(
         backend: &impl Backend,
         grant: &Authorized<Permission<'static>>,
-        caller: &Caller,
+        prefixes: &Prefixes,
         starts_with: &[u8],
         deadline: Instant,
     ) -> Self {
-        let (prefixes, narrowed) = (caller.prefixes(), if sees_all_names(caller) { starts_with } else { &[] });
         let mut names = BTreeSet::from_iter(prefixes.exact().into_iter().map(|(prefix, _)| prefix.to_owned()));
         let searches =
-            Vec::from_iter(prefixes.templates().map(|(it, _)| search(backend, grant, caller, it, narrowed, deadline)));
+            Vec::from_iter(prefixes.templates().map(|(it, _)| search(backend, grant, it, starts_with, deadline)));
         let mut is_complete = true;
         for result in futures::future::join_all(searches).await {
             let (found, is_all) = result.unwrap_or_default();
@@ -119,7 +118,6 @@ impl QuotaList {
 async fn search(
     backend: &impl Backend,
     grant: &Authorized<Permission<'static>>,
-    caller: &Caller,
     template: &Template,
     starts_with: &[u8],
     deadline: Instant,
@@ -143,7 +141,7 @@ async fn search(
             let request = LargestRequest { starts_with: start, limit: MAX_LISTED, deadline };
             let partitions = backend.largest_partitions(grant.derive(request)).await?;
             let is_all = partitions.len() < MAX_LISTED as usize;
-            (partitions.iter().filter(|it| may_see_partition(caller, it)).map(partition_prefix).collect(), is_all)
+            (partitions.iter().map(partition_prefix).collect(), is_all)
         }
     };
     Ok((folders.iter().filter_map(|folder| template.prefix_at(folder)).collect(), is_all))
@@ -178,51 +176,27 @@ pub(crate) async fn describe(
         return Err(malformed(format!("`starts_with` may have at most {MAX_NAME_BYTES} bytes")));
     }
     let limit = request::text(limit).as_deref().map_or(Ok(DEFAULT_PARTITIONS), request::parse_limit)?;
-    let limit = limit.min(MAX_LISTED);
-    let request = if sees_all_names(caller) {
-        // The names of partitions have no slash.
-        let name = starts_with.slice_ref(starts_with.strip_suffix(b"/").unwrap_or(&starts_with));
-        LargestRequest { starts_with: name, limit, deadline }
-    } else {
-        LargestRequest { starts_with: Bytes::new(), limit: MAX_LISTED, deadline }
-    };
+    // The names of partitions have no slash.
+    let name = starts_with.slice_ref(starts_with.strip_suffix(b"/").unwrap_or(&starts_with));
+    let request = LargestRequest { starts_with: name, limit: limit.min(MAX_LISTED), deadline };
     slot.reserve(1, deadline.into()).await?;
     let (partitions, list) = tokio::join!(
         backend.largest_partitions(grant.derive(request)),
-        QuotaList::measure(backend, &grant, caller, &starts_with, deadline),
+        QuotaList::measure(backend, &grant, caller.prefixes(), &starts_with, deadline),
     );
-    let mut partitions = partitions.map_err(failed)?;
-    partitions.retain(|it| partition_prefix(it).starts_with(&starts_with) && may_see_partition(caller, it));
-    let partitions = top(partitions, limit).into_iter().map(|it| {
-        let object = json!({ "keys": it.keys, "bytes": it.bytes, "bytes_per_second": it.bytes_per_second });
-        with_prefix(object, &partition_prefix(&it))
-    });
+    let partitions =
+        partitions.map_err(failed)?.into_iter().filter(|it| partition_prefix(it).starts_with(&starts_with)).map(|it| {
+            with_prefix(
+                json!({ "keys": it.keys, "bytes": it.bytes, "bytes_per_second": it.bytes_per_second }),
+                &partition_prefix(&it),
+            )
+        });
     Ok(json!({
         "partitions": partitions.collect::<Value>(),
         "quotas": list.quotas.iter().map(PrefixUsage::to_json).collect::<Value>(),
         "unmeasured": list.unmeasured,
         "complete": list.is_complete,
     }))
-}
-
-/// Returns true if no partition is hidden from `caller`. For other callers, `starts_with` must not reach the backend:
-/// a hidden name that matches would displace visible ones, and could be guessed byte by byte.
-fn sees_all_names(caller: &Caller) -> bool {
-    caller.may(Permission::List(Keys::All))
-}
-
-/// Returns true if a listing may show `partition` to a caller with the permission `status`.
-///
-/// A key without a slash is a partition of its own. The name may therefore be a key's if the partition has one key, or
-/// if the name was cut off and can stand for several partitions. Only those who may read the partition see such a name.
-#[must_use]
-pub fn may_see_partition(caller: &Caller, partition: &PartitionUsage) -> bool {
-    if partition.partition.len() >= MAX_NAME_BYTES {
-        return sees_all_names(caller);
-    }
-    partition.keys > 1
-        || Scan::prefix(partition_prefix(partition))
-            .is_ok_and(|scan| caller.may(Permission::List(scan.bounds().into())))
 }
 
 fn partition_prefix(usage: &PartitionUsage) -> Bytes {

@@ -4,8 +4,8 @@
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] runs the servers, and [`process`] reads their resource usage.
 //! - [`compare`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
-//!   [`transactions`], [`coordination`], [`consul`], [`field`], [`sites`], [`quotas`], [`chirp`] and [`paper`] implement
-//!   those subcommands.
+//!   [`transactions`], [`coordination`], [`consul`], [`field`], [`sites`], [`quotas`], [`chirp`] and [`paper`]
+//!   implement those subcommands.
 //! - [`deployed`] repeats the rounds of [`compare`] with TLS, tokens and eight groups.
 //! - [`release`] alternates the last release and this one.
 

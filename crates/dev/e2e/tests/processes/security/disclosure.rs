@@ -1,6 +1,6 @@
 //! No route reveals a key, a value or a session beyond the caller's role, not even within an ID, cursor or error.
 
-use super::{add_user, admin, gateway, send};
+use super::{add_user, admin, gateway, reload, send};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_core::ring::{Key, Position};
@@ -67,6 +67,7 @@ fn cases(method: &str, path: &str) -> &'static [Case] {
         ("GET", "/v1/groups/{id}/digests") | ("POST", "/v1/groups/{id}/check") => &[(403, "", "")],
         // These routes show range boundaries or all keys.
         ("GET", "/v1/status" | "/v1/ring" | "/v1/nodes" | "/v1/health" | "/v1/lookup")
+        | ("GET", "/v1/teams" | "/v1/partitions")
         | ("GET", "/v1/groups/{id}" | "/v1/operations" | "/v1/events" | "/v1/boots")
         | ("POST", "/v1/groups/{id}/split" | "/v1/groups/{id}/merge" | "/v1/groups/{id}/repartition")
         | ("POST", "/v1/recover" | "/v1/cuts" | "/v1/marks")
@@ -164,6 +165,26 @@ fn status_names_only_the_hot_keys_that_the_user_may_read() {
     });
     let hot = &status["replicas"][0]["hot"];
     assert!(hot["keys"][0]["name"] == "open/1" && !status.to_string().contains("canary"), "{hot}");
+}
+
+#[test]
+fn usage_names_a_prefix_with_one_key_but_no_key_without_a_slash() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let watcher = add_user(&security, "watcher", "status = true\nmetrics = true", "");
+    let file = security.read("auth.toml") + "[prefix.'ns-{name}/']\nkeys = 9\n";
+    cluster.start_all();
+    let (data, admin) = (gateway(&mut cluster).http, admin(&mut cluster).http);
+    for key in ["ns-canary", "ns-shop/canary"] {
+        put_with_retries(data, key, b"1");
+    }
+    reload(&mut cluster, || security.write("auth.toml", &file));
+    for (server, path) in [(admin, "/v1/teams"), (admin, "/metrics"), (admin, "/v1/partitions"), (data, "/v1/usage")] {
+        wait::until_true(&format!("{path} names the team"), || {
+            let reply = send(&watcher, server, "GET", path).text();
+            assert!(!reply.contains("canary"), "{path}: {reply}");
+            reply.contains("ns-shop")
+        });
+    }
 }
 
 /// Returns the status and the whole text of a response. A watch is read until it is live.
