@@ -130,7 +130,9 @@ class Proxy(ThreadingHTTPServer):
     def __init__(self, gateway: Gateway) -> None:
         super().__init__(("127.0.0.1", 0), Forwarder)
         self.gateway, self.url = gateway, f"http://127.0.0.1:{self.server_port}{self.PREFIX}"
-        self.is_down = self.refuses_watches = False
+        self.is_down = False
+        # The status that answers every watch, or 0 to forward them.
+        self.watch_refusal = 0
         # For each of the next writes: whether it is forwarded, and the status that replaces its reply.
         self.write_faults: list[tuple[bool, int]] = []
         self.requests: list[str] = []
@@ -156,8 +158,8 @@ class Forwarder(BaseHTTPRequestHandler):
             proxy.watchers.append(self.connection)
         is_forwarded, status = not proxy.is_down and path != self.path, 502
         is_replaced = not is_forwarded
-        if proxy.refuses_watches and path.startswith("/v1/watch"):
-            is_forwarded, status, is_replaced = False, 413, True
+        if proxy.watch_refusal and path.startswith("/v1/watch"):
+            is_forwarded, status, is_replaced = False, proxy.watch_refusal, True
         if "Idempotency-Key" in self.headers and proxy.write_faults:
             (is_forwarded, status), is_replaced = proxy.write_faults.pop(0), True
         with closing(proxy.gateway.connect()) as upstream, suppress(OSError, HTTPException):

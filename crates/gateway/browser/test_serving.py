@@ -3,6 +3,7 @@
 import time
 from contextlib import closing
 
+import pytest
 from selenium.webdriver.common.keys import Keys
 
 from browser.conftest import Page, RealCluster, eventually
@@ -28,12 +29,43 @@ def test_a_proxy_with_a_path_prefix_and_an_outage(page: Page, other: Gateway, pr
     assert all(path.startswith(Proxy.PREFIX) for path in proxy.requests)
 
 
-def test_a_view_works_without_its_watch(page: Page, other: Gateway, proxy: Proxy) -> None:
+@pytest.mark.parametrize("status", [413, 429])
+def test_a_view_works_without_its_watch(page: Page, other: Gateway, proxy: Proxy, status: int) -> None:
     other.put("unwatched/key", b"")
-    proxy.refuses_watches = True
+    proxy.watch_refusal = status
     page.open(f"{proxy.url}/ui/#/list/unwatched/")
     expect_state(page, "Not live")
     assert names(page) == ["key"]
+
+
+def test_a_view_works_while_all_watches_are_taken(page: Page, cluster: RealCluster) -> None:
+    with open_gateway(cluster, 9090, "api.maximum_watchers=1") as gateway, closing(gateway.connect()) as rival:
+        gateway.put("crowded/key", b"")
+        rival.request("GET", "/v1/watch?prefix=crowded/")
+        events = rival.getresponse()
+        assert b"event: live\n" in events
+        page.open(f"{gateway.url}/ui/#/list/crowded/")
+        expect_state(page, "Not live")
+        assert names(page) == ["key"]
+
+
+def test_a_late_reply_does_not_leave_the_open_view(page: Page, other: Gateway) -> None:
+    page.open(f"{other.url}/ui/#/new/late/first")
+    page.run("""
+        const send = fetch, released = new Promise((resolve) => (window.release = resolve));
+        window.fetch = async (url, init) => {
+            const reply = await send(url, init);
+            if (!url.endsWith("/v1/txn") || "Idempotency-Key" in init.headers) return reply;
+            window.isReading = true;
+            return released.then(() => reply);
+        };
+    """)
+    save(page)
+    eventually(lambda: page.run("return window.isReading"), "the page reads the new key")
+    go(page, "list", "late/")
+    page.run("release()")
+    other.put("late/second", b"")
+    eventually(lambda: names(page) == ["first", "second"], lambda: page.run("return location.hash"))
 
 
 def test_leaving_an_edit_needs_consent(page: Page, other: Gateway) -> None:
@@ -46,6 +78,11 @@ def test_leaving_an_edit_needs_consent(page: Page, other: Gateway) -> None:
     assert (draft(page), page.run("return location.hash")) == ("ab", "#/key/unsaved/key")
     page.click("#trail a")
     page.expect("#rows", "unsaved/")
+
+    page.run("asked = 0; location.hash = '#/new/unsaved/'")
+    page.find("#new-key").send_keys("a-name-without-a-value")
+    page.click("#trail a")
+    eventually(lambda: page.run("return asked") == 1, "the page asks before it discards a new key")
 
 
 def test_an_unknown_outcome_is_explained_and_safe_to_retry(page: Page, other: Gateway, proxy: Proxy) -> None:
@@ -61,6 +98,15 @@ def test_an_unknown_outcome_is_explained_and_safe_to_retry(page: Page, other: Ga
     save(page)
     expect_saved(page)
     assert other.row("doubt/key")["version"] == version
+
+
+def test_a_creation_with_an_unknown_outcome_is_not_blamed_on_others(page: Page, proxy: Proxy) -> None:
+    page.open(f"{proxy.url}/ui/#/new/doubt/new")
+    proxy.write_faults = [(True, 502), (False, 400)]
+    save(page)
+    page.expect("#write-problem", "The outcome is unknown")
+    save(page)
+    page.expect("#write-problem", "The key already exists", "Your earlier attempt may have created it")
 
 
 def test_a_folder_of_100000_keys_loads_only_what_it_shows(page: Page, other: Gateway, proxy: Proxy) -> None:

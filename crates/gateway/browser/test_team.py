@@ -78,6 +78,19 @@ def test_an_operator_sees_who_holds_a_lock(page: Page, team: Team) -> None:
     page.expect("#facts", session, "User search")
 
 
+def test_writing_the_key_of_a_lock_needs_a_warning(page: Page, team: Team) -> None:
+    session = json.loads(team.call("POST", "/v1/sessions?ttl=1h"))["id"]
+    team.put("search/edited-lock", b"worker", f"&session={session}")
+    enter(page, team, "#/key/search/edited-lock")
+    append(page, "-2")
+    review(page)
+    page.expect("#confirm .notice", "its holder loses it", "nobody else can take it")
+    page.click("#no")
+    team.call("DELETE", f"/v1/sessions/{session}")
+    review(page, "[name=override]")
+    page.expect("#confirm .notice", "nobody can take it until you delete the key")
+
+
 def test_create_and_delete_by_keyboard_on_a_phone(page: Page, team: Team) -> None:
     team.put("search/phone/" + "long-name-" * 8, CONFIG, "&ttl=1h")
     enter(page, team, "#/list/search/phone/", width=390, height=760, scheme="dark")
@@ -194,8 +207,10 @@ def test_refusals_are_explained_and_keep_the_edit(page: Page, team: Team, other:
     team.issue_token(TEAM.replace("keys = 2", "keys = 20"))
     page.expect("#login", "Log in again to continue your edit")
     assert not page.find("main").is_displayed()
+    page.click("#brand")
     log_in(page, team.token)
     eventually(lambda: page.find("#draft").is_displayed(), "the edit is back")
+    assert page.run("return location.hash") == "#/key/search-cache/1"
     save(page)
     expect_saved(page)
     assert team.get("search-cache/1") == b"xy"

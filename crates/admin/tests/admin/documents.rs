@@ -21,7 +21,7 @@ async fn page_is_self_contained_with_strict_csp() {
         let page = response.text().await.expect("text");
         assert_eq!(page.matches(&format!("nonce=\"{nonce}\"")).count(), 2);
         assert!(!page.contains("@NONCE@") && !page.contains(".js@") && !page.contains(".css@"), "a part is missing");
-        assert!(page.len() <= 110 * 1024, "the page has {} bytes", page.len());
+        assert!(page.len() <= 100 * 1024, "the page has {} bytes", page.len());
         // `url(#id)` refers to an element within the page.
         let reaching = page.replace("url(#", "");
         for outside in ["src=\"http", "href=\"http", "@import", "url("] {

@@ -46,14 +46,22 @@ export function grants() {
   return user?.mode === "on" ? own : [ALL_KEYS, ...own.filter(({ prefix }) => prefix !== "")];
 }
 
+/** @param {string} key */
+function grantsOf(key) {
+  return grants().filter(({ prefix, singleKey }) => (singleKey ? key === prefix : key.startsWith(prefix)));
+}
+
 /**
- * The server decides. This function and the next two only hide the controls that it would refuse.
+ * The server decides. This function and the following ones only hide the controls that it would refuse.
  * @param {string} key
  */
+export function mayRead(key) {
+  return grantsOf(key).some(({ read }) => read);
+}
+
+/** @param {string} key */
 export function mayWrite(key) {
-  return grants().some(
-    ({ prefix, write, singleKey }) => write && (singleKey ? key === prefix : key.startsWith(prefix)),
-  );
+  return grantsOf(key).some(({ write }) => write);
 }
 
 /** @param {string} start The beginning of a key. */

@@ -1,12 +1,12 @@
 // The form for a new key.
 
-import { loadUser, mayList } from "./account.js";
+import { loadUser, mayList, mayRead } from "./account.js";
 import { difference } from "./diff.js";
 import { ask, heading, icon, input, make, notice, toast } from "./dom.js";
-import { createKey, readKey } from "./entries.js";
+import { createKey } from "./entries.js";
 import { ValueForm } from "./form.js";
 import { duration } from "./format.js";
-import { ConditionFailedError, toBytes } from "./javascript/src/index.js";
+import { ConditionFailedError, toBytes, UnknownOutcomeError } from "./javascript/src/index.js";
 import { folderOf, linkTo } from "./links.js";
 import { fromVisible, PLAIN, toVisible } from "./text.js";
 
@@ -26,6 +26,8 @@ export function createView(start) {
   const back = mayList(folderOf(start)) ? linkTo("list", folderOf(start)) : "#/";
   name.setSelectionRange(name.value.length, name.value.length);
   let isSaved = false;
+  // The last key whose creation had an unknown outcome.
+  let doubted = "";
 
   /** @type {ValueForm} */
   const form = new ValueForm({
@@ -58,18 +60,16 @@ export function createView(start) {
       try {
         await createKey(key, value, attributes);
       } catch (error) {
+        if (error instanceof UnknownOutcomeError) doubted = key;
         if (!(error instanceof ConditionFailedError)) throw error;
         const link = make("a", { href: linkTo("key", key) }, "open the existing key");
-        return form.report(
-          notice("warn", "The key already exists", "It was not changed. Rename yours, or ", link, "."),
-        );
+        const advice =
+          key === doubted ? "Your earlier attempt may have created it, so " : "It was not changed. Rename yours, or ";
+        return form.report(notice("warn", "The key already exists", advice, link, "."));
       }
       isSaved = true;
       toast("The key was created.");
-      if (!form.element.isConnected) return;
-      // A user who may only write cannot open the key.
-      const isReadable = await readKey(key).then(Boolean, () => false);
-      location.replace(isReadable ? linkTo("key", key) : back);
+      if (form.element.isConnected) location.replace(mayRead(key) ? linkTo("key", key) : back);
     },
   });
 
@@ -84,7 +84,8 @@ export function createView(start) {
     range: null,
     // The form has no data, but it shows a lost connection and an expired token.
     load: loadUser,
-    hasEdit: () => form.isChanged && !isSaved,
+    hasEdit: () =>
+      !isSaved && (form.isChanged || [name, ttl, meta].some((field) => field.value !== field.defaultValue)),
   };
 }
 

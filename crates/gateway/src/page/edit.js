@@ -93,7 +93,8 @@ export class Edit {
     const { key, meta } = this.#original;
     const { value } = this.form;
     if (isSame(value, base?.value)) {
-      return this.form.report(notice("note", "There is nothing to save", "The key already has this value."));
+      const reason = base === this.#original ? "You have not changed the value." : "The key already has this value.";
+      return this.form.report(notice("note", "There is nothing to save", reason));
     }
     const isOverride = base !== null && base !== this.#original;
     const isConfirmed = await ask(
@@ -101,8 +102,7 @@ export class Edit {
       make("p", { class: "name" }, toVisible(key)),
       isOverride && notice("warn", "This replaces the other change", "The removed lines are from the new version."),
       difference(base?.value ?? new Uint8Array(), value),
-      base?.session &&
-        notice("warn", "A session holds this key", "Saving changes its version, so the holder of a lock loses it."),
+      lockWarning(this.#original, base),
       make("p", {}, base ? describeKept(base) : "The key gets its former metadata, but no expiry and no session."),
     );
     if (!isConfirmed) return;
@@ -122,6 +122,22 @@ export class Edit {
     toast("The change was saved.");
     this.#onEnd();
   }
+}
+
+/**
+ * Warns if the write would leave the key of a lock in place without a holder.
+ * @param {Stored} original
+ * @param {Stored | null} base
+ */
+function lockWarning(original, base) {
+  if (base?.session) {
+    const text =
+      "If it is a lock, its holder loses it, and nobody else can take it until the session ends or the key is " +
+      "deleted. To free a lock, delete the key instead.";
+    return notice("warn", "A session holds this key", text);
+  }
+  if (base || !original.session) return null;
+  return notice("warn", "A session held this key", "If it is a lock, nobody can take it until you delete the key.");
 }
 
 /** @param {Stored} stored */

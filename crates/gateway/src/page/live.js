@@ -170,7 +170,11 @@ class Follower {
 
   /** @param {string | {key: string}} range */
   async #untilChange(range) {
-    const onRetry = (/** @type {Error} */ error) => this.#showDisconnected(reasonOf(error));
+    const onRetry = (/** @type {Error} */ error) => {
+      // Other clients can hold all watches for hours, so the view is polled instead of waiting for one.
+      if (error instanceof RefusedError && (error.status === 429 || error.kind === "overloaded")) throw error;
+      this.#showDisconnected(reasonOf(error));
+    };
     const watch = client.watch(range, { from: "now", keysOnly: true, onRetry, signal: this.#signal });
     let isLive = false;
     const check = () => isLive && watch.stale && this.#showDisconnected("The watch has stalled.");

@@ -65,8 +65,11 @@ async function start() {
     logIn.hidden = mode !== "observe" || hasToken();
     logOut.hidden = !hasToken();
     document.body.classList.remove("locked");
-    if (name === previous && opened?.view.hasEdit?.()) follow({ view: opened.view, onUnauthenticated });
-    else open();
+    if (name !== previous || !opened?.view.hasEdit?.()) return open();
+    // The address may have changed while the view was hidden.
+    history.replaceState(null, "", opened.fragment);
+    document.title = `${opened.view.title} · Scatter keys`;
+    follow({ view: opened.view, onUnauthenticated });
   } catch (error) {
     // Without a token, a gateway also refuses a host name that it does not know.
     if (hasStatus(error, 401) || (hasStatus(error, 403) && !hasToken())) return onUnauthenticated(error);
