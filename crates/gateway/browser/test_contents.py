@@ -5,13 +5,13 @@ from pathlib import Path
 from selenium.webdriver.common.keys import Keys
 
 from browser.conftest import Page, eventually
-from servers import Gateway
-from visitor import append, expect_saved, go, names, review, save
+from servers import Gateway, Team
+from visitor import append, enter, expect_saved, go, names, review, save
 
 MARKUP = "<img src=x onerror=alert(1)><b id=planted>"
 
 
-def test_markup_and_bytes_in_keys_stay_text(page: Page, other: Gateway) -> None:
+def test_markup_and_bytes_in_keys_stay_text(page: Page, team: Team, other: Gateway) -> None:
     shown = {
         b" %41+#?&": " %41+#?&",
         b"..": "..",
@@ -23,7 +23,8 @@ def test_markup_and_bytes_in_keys_stay_text(page: Page, other: Gateway) -> None:
     for name in shown:
         other.put(b"odd/" + name, b"value of " + name.hex().encode())
     other.put(f"odd/{MARKUP}/inner", MARKUP.encode(), "&meta=%3Cb%20id%3Dplanted%3E")
-    page.open(f"{other.url}/ui/")
+    team.set_roles('[role.search]\nown = ["odd/"]\n')
+    enter(page, team)
     for row, (name, text) in enumerate(shown.items(), 2):
         go(page, "list", "odd/")
         assert names(page) == [f"{MARKUP}/", *shown.values()]

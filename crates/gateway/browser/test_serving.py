@@ -8,7 +8,7 @@ from selenium.webdriver.common.keys import Keys
 
 from browser.conftest import Page, RealCluster, eventually
 from servers import Gateway, Proxy, Team, open_gateway
-from visitor import append, draft, expect_saved, expect_state, go, names, save
+from visitor import append, draft, enter, expect_saved, expect_state, go, names, save
 
 
 def test_a_proxy_with_a_path_prefix_and_an_outage(page: Page, other: Gateway, proxy: Proxy) -> None:
@@ -109,9 +109,15 @@ def test_a_creation_with_an_unknown_outcome_is_not_blamed_on_others(page: Page, 
     page.expect("#write-problem", "The key already exists", "Your earlier attempt may have created it")
 
 
-def test_a_folder_of_100000_keys_loads_only_what_it_shows(page: Page, other: Gateway, proxy: Proxy) -> None:
+def test_a_folder_of_100000_keys_loads_only_what_it_shows(page: Page, team: Team, other: Gateway, proxy: Proxy) -> None:
     other.fill([f"big/many/{number:06}" for number in range(100_000)])
     other.put("big/other", b"")
+    team.set_roles('[role.search]\nown = ["big/"]\n')
+    enter(page, team, "#/list/big/many/")
+    page.expect("#view", "100,000 keys", "Page 1: 50 keys")
+    page.run("sessionStorage.clear()")
+
+    # The proxy counts the requests and their bytes.
     page.open(f"{proxy.url}/ui/")
     go(page, "list", "big/")
     assert names(page) == ["many/", "other"]
