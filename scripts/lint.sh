@@ -51,10 +51,12 @@ lint_javascript() {
     local new file folder sources patterns=('*.js' '*.mjs' '*.cjs' ':(exclude)javascript' ":(exclude)$page")
     mapfile -t new < <(new_files "${patterns[@]}")
     install_javascript_tools
-    pushd "$page" >/dev/null
-    check biome check --error-on-warnings
-    check tsc --project .
-    popd >/dev/null
+    if [ -d "$page" ]; then
+        pushd "$page" >/dev/null
+        check biome check --error-on-warnings
+        check tsc --project .
+        popd >/dev/null
+    fi
     [ ${#new[@]} != 0 ] || return 0
     install -D scripts/lint/biome.json "$scratch/js/biome.json"
     while read -r file; do

@@ -33,6 +33,11 @@ const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const EMPTY_PAUSE: Duration = Duration::from_millis(1500);
 const FULL_PAUSE: Duration = Duration::from_millis(500);
 
+/// The pause while this program has written less than [`QUIET_SHARE`] of the remaining room. Without it, measuring many
+/// lightly written prefixes would add about a tenth to the cost of their writes.
+const QUIET_PAUSE: Duration = Duration::from_secs(8);
+const QUIET_SHARE: f64 = 0.01;
+
 /// The pause once this program has written [`HURRY_SHARE`] of the remaining room.
 const HURRIED_PAUSE: Duration = Duration::from_millis(100);
 const HURRY_SHARE: f64 = 0.1;
@@ -150,7 +155,7 @@ impl State {
     /// Returns the pause for a prefix that is being written.
     fn active_pause(&self) -> Duration {
         let Some(usage) = self.usage.filter(|_| self.excess().is_none()) else { return FULL_PAUSE };
-        let (written, mut free) = (self.written.unwrap_or_default().plus(self.earlier), 1.0_f64);
+        let (written, mut free, mut is_quiet) = (self.written.unwrap_or_default().plus(self.earlier), 1.0_f64, true);
         for (limit, used, written) in
             [(self.quota.keys, usage.keys, written.keys), (self.quota.bytes, usage.bytes, written.bytes)]
         {
@@ -160,8 +165,9 @@ impl State {
                 return HURRIED_PAUSE;
             }
             free = free.min(room / limit as f64);
+            is_quiet &= (written as f64) < room * QUIET_SHARE;
         }
-        FULL_PAUSE.max(EMPTY_PAUSE.mul_f64(free))
+        if is_quiet { QUIET_PAUSE } else { FULL_PAUSE.max(EMPTY_PAUSE.mul_f64(free)) }
     }
 }
 

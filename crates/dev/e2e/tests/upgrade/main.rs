@@ -4,7 +4,7 @@
 mod auth_file;
 mod follower;
 mod full_disk;
-#[path = "../teams/mod.rs"]
+#[path = "../processes/three_teams/mod.rs"]
 mod teams;
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};

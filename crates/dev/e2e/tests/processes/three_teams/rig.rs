@@ -130,7 +130,7 @@ impl Rig {
     fn add_teams(&self) {
         self.scatterctl(0, "operator", &format!("auth add-team search --bytes {SEARCH_BYTES}"));
         self.scatterctl(0, "operator", "auth add-team config --keys 100 --audit");
-        let guide = include_str!("../../../../../docs/how-to/share.md");
+        let guide = include_str!("../../../../../../docs/how-to/share.md");
         let entries = guide.split("```toml\n").nth(1).and_then(|block| block.split("```").next()).expect("a block");
         let issuer = format!("issuer = 'kubernetes'\nkeys = '{}'", self.security.path("keys.json").display());
         let file = self.security.read("auth.toml") + "\n" + &entries.replace("kubernetes = true", &issuer);
