@@ -86,7 +86,7 @@ fn readings() -> Vec<SampledMetric<SecurityContext>> {
         ),
         SampledMetric::counters(
             "scatter_team_requests_total",
-            "Like `scatter_user_requests_total`, by the first prefix that the user owns, or else the user's name.",
+            "Like `scatter_user_requests_total`, by the first prefix that the user owns, or else its `[who]` entry.",
             "team",
             |guard: &SecurityContext| {
                 guard.auth().requests_by_team().into_iter().map(|(team, count)| (team, count as f64)).collect()
