@@ -74,6 +74,22 @@ def test_an_upgrade_keeps_the_tokens_of_remaining_teams(tmp_path: Path) -> None:
     assert after["b.token"] == before["b.token"]
 
 
+def test_the_file_may_add_to_teams() -> None:
+    file = """
+        # [role.shop]
+        [role.other]
+        # own = ["shop/"]
+        own = ["shop2/", "ns-{kubernetes.io/namespace}/cache/", "consul/ns-{kubernetes.io/namespace}/"] # not "shop/"
+        read = ["shop/"]
+        [prefix."shop/"]
+        keys = 1
+        [prefix."ns-shop/"]
+        keys = 2
+    """
+    found = objects(Values(callers(teams={"shop": {}}, kubernetes=namespaces(), file=file)))
+    assert tomllib.loads(auth_file(found))["prefix"] == {"shop/": {"keys": 1}, "ns-shop/": {"keys": 2}}
+
+
 @pytest.mark.parametrize(
     ("values", "part"),
     [
@@ -82,6 +98,14 @@ def test_an_upgrade_keeps_the_tokens_of_remaining_teams(tmp_path: Path) -> None:
         (callers(teams={"ns-shop": {}}, kubernetes=namespaces()), "of the namespaces"),
         (callers(kubernetes=namespaces(prefix="c")), "Consul's clients"),
         (callers(kubernetes={"namespaces": {"enabled": True}}), "needs `kubernetes.enabled`"),
+        (callers(teams={"a": {}}, file="[role.a]"), r"repeats \[role.a\]"),
+        (callers(teams={"a": {}}, file='[role.b]\n [ who."a" ] # b'), "repeats . who"),
+        (callers(teams={"a": {"keys": 1}}, file="[prefix.'a/']"), "repeats .prefix"),
+        (callers(kubernetes=namespaces(), file="[who.namespace]"), "repeats .who.namespace"),
+        (callers(teams={"a": {}}, file='[role.b]\nown = ["a/b/"]'), "a/b/ in `own` overlaps with a/ of the team a"),
+        (callers(teams={"a": {"prefix": "b/a/"}}, file="[role.b]\nown = [\n'c/', # it's [c]\n'b/',\n]"), "b/ in `own`"),
+        (callers(teams={"t-a": {}}, file="[role]\nb = { own = ['t-{sub}/'] }"), "overlaps with t-a/"),
+        (callers(kubernetes=namespaces(), file="[role]\nb.own = ['ns-b/']"), "overlaps with ns- of the namespaces"),
         (callers(teams={"operator": {}}), "uses this name itself"),
         (callers(teams={"a": {"bytes": "10G"}}), "bytes"),
         (callers(teams={"a": {"prefix": "a"}}), "prefix"),

@@ -3,13 +3,14 @@
 {{- (index . 1).prefix | default (print (index . 0) "/") -}}
 {{- end -}}
 
-{{/* Rejects teams that could not work, or could reach the keys of others. Pods with an invalid file would not start. */}}
+{{/* Rejects teams that could not work, or could reach the keys of others. Pods do not start with an invalid file. */}}
 {{- define "scatter.teams.check" -}}
 {{- $callers := .Values.security.callers -}}
 {{- $namespaces := $callers.kubernetes.namespaces -}}
 {{- if or $callers.teams $namespaces.enabled -}}
 {{- if or $callers.configMap (not .Values.security.wanted.isOn) -}}
-{{- fail "security.callers.teams and kubernetes.namespaces need the chart's auth file: turn security on, and remove `configMap`" -}}
+{{- $advice := "turn security on, and remove `configMap`" -}}
+{{- fail (print "security.callers.teams and kubernetes.namespaces need the chart's auth file: " $advice) -}}
 {{- end -}}
 {{- end -}}
 {{- $owners := dict "consul/" "Consul's clients" "consul-sessions/" "Consul's clients" -}}
@@ -26,7 +27,8 @@
 {{- fail (printf "security.callers.teams.%s: the chart uses this name itself" $name) -}}
 {{- end -}}
 {{- if and $callers.tokenSecret (not $team.tokens) -}}
-{{- fail (printf "security.callers.teams.%s needs `tokens`, because the chart generates none with a `tokenSecret`" $name) -}}
+{{- $reason := "the chart generates none with a `tokenSecret`" -}}
+{{- fail (printf "security.callers.teams.%s needs `tokens`, because %s" $name $reason) -}}
 {{- end -}}
 {{- $claims = append $claims (dict (include "scatter.teams.prefix" (list $name $team)) (print "the team " $name)) -}}
 {{- end -}}
@@ -38,6 +40,49 @@
 {{- end -}}
 {{- end -}}
 {{- $_ := set $owners $prefix $owner -}}
+{{- end -}}
+{{- end -}}
+{{- include "scatter.teams.checkHeaders" $callers -}}
+{{- include "scatter.teams.checkOwn" (list $callers (omit $owners "consul/" "consul-sessions/")) -}}
+{{- end -}}
+
+{{/* Rejects a table in `file` that the chart also writes for a team or the namespaces. Takes the callers. */}}
+{{- define "scatter.teams.checkHeaders" -}}
+{{- $entries := "" -}}
+{{- range $name, $team := .teams -}}
+{{- $prefix := include "scatter.teams.prefix" (list $name $team) -}}
+{{- $entries = print $entries (include "scatter.teams.entry" (list $name $prefix $team "")) -}}
+{{- end -}}
+{{- $entries = print $entries (include "scatter.teams.namespaces" .kubernetes.namespaces) -}}
+{{- $header := `(?m)^[ \t]*\[[^\]\n]+\]` -}}
+{{- $ignored := `["' \t]` -}}
+{{- $written := regexFindAll $header (regexReplaceAll $ignored $entries "") -1 -}}
+{{- range regexFindAll $header .file -1 -}}
+{{- if has (regexReplaceAll $ignored . "") $written -}}
+{{- fail (printf "security.callers.file repeats %s, which the chart writes for a team or the namespaces" (trim .)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Rejects an `own` pattern in `file` that overlaps with a prefix of the chart. A placeholder stands for any text, but a
+pattern may lie within the namespace's own prefix. Takes (list callers owners-by-prefix).
+*/}}
+{{- define "scatter.teams.checkOwn" -}}
+{{- $callers := index . 0 -}}
+{{- $owners := index . 1 -}}
+{{- $namespace := print $callers.kubernetes.namespaces.prefix "{kubernetes.io/namespace}/" -}}
+{{- $text := regexReplaceAll `("[^"\n]*"|'[^'\n]*')|#.*` $callers.file "${1}" -}}
+{{- range regexFindAll `(?m)(^|[{,.])[ \t]*own[ \t]*=[ \t]*\[("[^"]*"|'[^']*'|[\s,])*\]` $text -1 -}}
+{{- range regexFindAll `"[^"]*"|'[^']*'` . -1 -}}
+{{- $pattern := substr 1 (int (sub (len .) 1)) . -}}
+{{- $fixed := first (splitList "{" $pattern) -}}
+{{- $isWithin := and $callers.kubernetes.namespaces.enabled (hasPrefix $namespace $pattern) -}}
+{{- range $taken, $owner := $owners -}}
+{{- if and (not $isWithin) (or (hasPrefix $fixed $taken) (hasPrefix $taken $fixed)) -}}
+{{- fail (printf "security.callers.file: %s in `own` overlaps with %s of %s" $pattern $taken $owner) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -87,10 +132,13 @@ audit = true
 {{- $prefix := include "scatter.teams.prefix" (list $name $team) }}
 {{- include "scatter.teams.entry" (list $name $prefix $team (print "tokens = " (toJson $tokens))) }}
 {{- end }}
-{{- with $security.callers.kubernetes.namespaces }}
+{{- include "scatter.teams.namespaces" $security.callers.kubernetes.namespaces }}
+{{- end }}
+
+{{/* The entry for all namespaces, if they are enabled. Takes their values. */}}
+{{- define "scatter.teams.namespaces" }}
 {{- if .enabled }}
 {{- $prefix := print .prefix "{kubernetes.io/namespace}/" }}
 {{- include "scatter.teams.entry" (list "namespace" $prefix . `jwt = { issuer = "cluster" }`) }}
-{{- end }}
 {{- end }}
 {{- end }}

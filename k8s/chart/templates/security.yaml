@@ -5,12 +5,14 @@
 {{- if not .Values.security.tokens -}}
 {{- $found := fromJson (include "scatter.found" (list . "Secret" .Values.security.wanted.tokens)) -}}
 {{- $tokens := dict -}}
-{{- $users := compact (list "operator" "app" "prometheus" (ternary "backup" "" (or .Values.backup.enabled .Values.backup.follow.enabled))) -}}
+{{- $hasBackup := or .Values.backup.enabled .Values.backup.follow.enabled -}}
+{{- $users := compact (list "operator" "app" "prometheus" (ternary "backup" "" $hasBackup)) -}}
 {{- range $name, $team := .Values.security.callers.teams -}}
 {{- if not $team.tokens }}{{ $users = append $users $name }}{{ end -}}
 {{- end -}}
 {{- range $users -}}
-{{- $_ := set $tokens . (dig "data" (print . ".token") "" $found | b64dec | trim | default (print "scatter_" (randAlphaNum 43))) -}}
+{{- $existing := dig "data" (print . ".token") "" $found | b64dec | trim -}}
+{{- $_ := set $tokens . ($existing | default (print "scatter_" (randAlphaNum 43))) -}}
 {{- end -}}
 {{- $_ := set .Values.security "tokens" $tokens -}}
 {{- end -}}
@@ -24,7 +26,8 @@ Takes (list $ name annotations).
 {{- define "scatter.security.generated" -}}
 {{- $annotations := index . 2 -}}
 {{- if not (fromJson (include "scatter.found" (list (index . 0) "Service" ""))) -}}
-{{- $warning := "Rendered without a cluster, with new keys. Replacing the keys of a running release causes an outage." -}}
+{{- $warning := "Rendered without a cluster, with new keys." -}}
+{{- $warning = print $warning " Replacing the keys of a running release causes an outage." -}}
 {{- $_ := set $annotations "scatter.internal/warning" (print $warning " See docs/how-to/kubernetes.md.") -}}
 immutable: true
 {{- end }}
@@ -44,7 +47,8 @@ data:
   {{ $caller }}.token: {{ b64enc $token }}
   {{- end }}
 {{- end }}
-{{- if and $security.wanted.hasFiles (not $security.certificates.certManager.enabled) (not $security.certificates.secrets.node) }}
+{{- $isProvided := or $security.certificates.certManager.enabled $security.certificates.secrets.node }}
+{{- if and $security.wanted.hasFiles (not $isProvided) }}
 {{- $root := dict }}
 {{- with (fromJson (include "scatter.found" (list . "Secret" (print $name "-authority")))).data }}
 {{- $root = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
@@ -66,7 +70,8 @@ data: {tls.crt: {{ b64enc $root.Cert }}, tls.key: {{ b64enc $root.Key }}}
 {{- $madeOf := print (toJson $names) $root.Cert | sha256sum | trunc 16 }}
 {{- $due := dig "metadata" "annotations" "scatter.internal/renew-from" "" $found }}
 {{- $data := $found.data }}
-{{- if or (ne $madeOf (dig "metadata" "annotations" "scatter.internal/made-of" "" $found)) (ge (dateInZone "2006-01-02" now "UTC") $due) }}
+{{- $hasChanged := ne $madeOf (dig "metadata" "annotations" "scatter.internal/made-of" "" $found) }}
+{{- if or $hasChanged (ge (dateInZone "2006-01-02" now "UTC") $due) }}
 {{- $new := genSignedCertWithKey $component $names.ipAddresses $names.dnsNames 365 $root (genPrivateKey "ecdsa") }}
 {{- $data = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) "ca.crt" (b64enc $root.Cert) }}
 {{- $due = dateInZone "2006-01-02" (dateModify (printf "%dh" (mul 243 24)) now) "UTC" }}
@@ -112,7 +117,8 @@ backup = true
 metrics = true
 {{- if not $callers.tokenSecret }}
 {{- include "scatter.security.tokens" . }}
-{{- range $caller, $roles := dict "operator" (list "operator" "data" "scrape") "app" (list "data") "prometheus" (list "scrape") }}
+{{- $users := dict "operator" (list "operator" "data" "scrape") "app" (list "data") "prometheus" (list "scrape") }}
+{{- range $caller, $roles := $users }}
 
 [who.{{ $caller }}]
 roles = {{ toJson $roles }}
