@@ -118,9 +118,9 @@ gateway:
     # Target CPU usage, as a percentage of the request.
     cpu: 70
   ui:
-    # Serves the page for keys at /ui. With it, the Ingress also exposes /ui, /v1/auth and /v1/usage.
+    # Serves the page for keys at /ui. With it, the Ingress also exposes /ui.
     enabled: true
-  # An Ingress that exposes only /v1/kv, /v1/txn, /v1/watch, /v1/sessions and the page for keys.
+  # An Ingress that exposes only /v1/kv, /v1/txn, /v1/watch, /v1/sessions, /v1/auth, /v1/usage and the page for keys.
   ingress:
     # Creates the Ingress. Tokens pass through it, so configure its TLS with `merge`.
     enabled: false

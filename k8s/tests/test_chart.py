@@ -466,7 +466,7 @@ def test_one_value_opens_the_consul_port(enabled, gateway, expected) -> None:
         assert ({"port": "consul"} in policy["ingress"][0]["ports"]) == bool(listen)
 
 
-DATA_PATHS = ["/v1/kv", "/v1/txn", "/v1/watch", "/v1/sessions"]
+DATA_PATHS = ["/v1/kv", "/v1/txn", "/v1/watch", "/v1/sessions", "/v1/auth", "/v1/usage"]
 
 
 def test_the_page_for_keys_is_linked_or_turned_off() -> None:
@@ -493,7 +493,7 @@ def test_ingress_exposes_only_the_data_api_and_its_page() -> None:
     rules = ingress["spec"]["rules"]
     assert [rule["host"] for rule in rules] == ["kv.example.com", "kv.example.org"]
     for rule in rules:
-        assert [path["path"] for path in rule["http"]["paths"]] == [*DATA_PATHS, "/ui", "/v1/auth", "/v1/usage"]
+        assert [path["path"] for path in rule["http"]["paths"]] == [*DATA_PATHS, "/ui"]
     service = only(found, "Service", "gateway")["metadata"]["name"]
     backends = {path["backend"]["service"]["name"] for rule in rules for path in rule["http"]["paths"]}
     assert backends == {service}

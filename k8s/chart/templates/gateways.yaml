@@ -94,9 +94,9 @@ spec:
 {{- if eq (include "scatter.security.scheme" .) "https" }}
 {{- $annotations = merge $annotations (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
 {{- end }}
-{{- $paths := list "/v1/kv" "/v1/txn" "/v1/watch" "/v1/sessions" }}
+{{- $paths := list "/v1/kv" "/v1/txn" "/v1/watch" "/v1/sessions" "/v1/auth" "/v1/usage" }}
 {{- if include "scatter.ui.enabled" . }}
-{{- $paths = concat $paths (list "/ui" "/v1/auth" "/v1/usage") }}
+{{- $paths = append $paths "/ui" }}
 {{- end }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
