@@ -18,6 +18,10 @@ pub struct PutOptions {
 }
 
 impl PutOptions {
+    pub(crate) fn meta_bytes(&self) -> usize {
+        self.meta.as_ref().map_or(0, Bytes::len)
+    }
+
     /// Validates the options. The caller has rejected a put with both a time to live and a session.
     pub(crate) fn parse(
         ttl_ms: Option<u64>,

@@ -160,10 +160,11 @@ impl<B: Backend> Writes<B> {
     }
 }
 
-/// Returns the key of a put and the size of its value. The HTTP API sends no batches.
+/// Returns the key of a put and the size of its value and metadata. The HTTP API sends no batches.
 fn put_of(request: &WriteRequest) -> Option<(&Key, usize)> {
+    let meta_bytes = request.extras.as_ref().map_or(0, |extras| extras.options.meta_bytes());
     match &request.operation {
-        Operation::Put { key, value, .. } => Some((key, value.len())),
+        Operation::Put { key, value, .. } => Some((key, value.len() + meta_bytes)),
         Operation::Delete { .. } | Operation::Batch { .. } => None,
     }
 }
