@@ -6,6 +6,9 @@ use std::net::IpAddr;
 /// The first segment of every API path.
 const FIRST_SEGMENT: &str = "v1";
 
+const AMBIGUOUS: &str = "a comma before `@` is ambiguous; begin each address of a list with http:// or https://, or \
+    write a comma in a password as %2C";
+
 /// The address of a server.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
@@ -19,27 +22,37 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Parses one or more addresses with commas between them. A single address may have a comma in its password.
+    /// Parses one or more addresses with commas between them. A single address may have a comma in its credentials,
+    /// unless the text is also a valid list.
     pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
-        if Url::parse(text).is_ok_and(|url| url.password().is_some_and(|password| password.contains(','))) {
-            return Ok(vec![Self::parse(text)?]);
+        let list = text.split(',').map(|part| Self::parse_part(part, text.contains('@'))).collect();
+        let single = Self::parse(text).ok().filter(|it| it.base.contains(',') && !it.shown.contains(','));
+        match (single, list) {
+            (None, list) => list,
+            (Some(single), Err(_)) => Ok(vec![single]),
+            (Some(_), Ok(_)) => Err(AMBIGUOUS.to_owned()),
         }
-        text.split(',').map(Self::parse).collect()
     }
 
     /// Parses `http://host:port` or `https://host:port`. The scheme is optional, and a reverse proxy's path prefix is
     /// allowed.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_part(text, text.contains('@'))
+    }
+
+    /// Like [`Self::parse`]. An error quotes the text only if it cannot contain a part of a password.
+    fn parse_part(text: &str, is_secret: bool) -> Result<Self, String> {
         let text = text.trim();
+        let name = if is_secret { "an address".to_owned() } else { format!("`{text}`") };
         let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-        let mut url = Url::parse(&whole).map_err(|error| format!("`{text}` is not a valid URL: {error}"))?;
+        let mut url = Url::parse(&whole).map_err(|error| format!("{name} is not a valid URL: {error}"))?;
         if !["http", "https"].contains(&url.scheme()) || url.query().is_some() || url.fragment().is_some() {
-            return Err(format!("`{text}` is not of the form http://host:port or https://host:port"));
+            return Err(format!("{name} is not of the form http://host:port or https://host:port"));
         }
         // Reject a URL that already contains an API path. `scatterctl` appends its own API path, and if the URL ended
         // in `/v1/kv`, the server would mistake the appended path for part of the key.
         if url.path_segments().is_some_and(|mut segments| segments.any(|segment| segment == FIRST_SEGMENT)) {
-            return Err(format!("`{text}` contains an API path; remove /{FIRST_SEGMENT} and everything after it"));
+            return Err(format!("{name} contains an API path; remove /{FIRST_SEGMENT} and everything after it"));
         }
         let is_local = url.host_str().is_some_and(is_local);
         let base = url.as_str().trim_end_matches('/').to_owned();
@@ -105,7 +118,16 @@ mod tests {
         for text in ["http://a:1,http://b:2", "a:1, b:2", "http://u:p@a:1,http://u:p@b:2"] {
             assert_eq!(shown(text).expect(text), ["http://a:1", "http://b:2"]);
         }
-        assert_eq!(shown("http://u:p,q@a:1").expect("a URL"), ["http://a:1"]);
+        for text in ["http://u:p,q@a:1", "u:p,q@a:1", "u:1%2Cq@a:1"] {
+            assert_eq!(shown(text).expect(text), ["http://a:1"]);
+        }
+        assert_eq!(shown("a:1,http://u:p@b:2").expect("a list"), ["http://a:1", "http://b:2"]);
+        for text in ["http://a:1,u:p@b:2", "u:p@a:1,u:p@b:2", "u:1,q@a:1"] {
+            assert_eq!(shown(text).expect_err(text), AMBIGUOUS);
+        }
+        for text in ["u:secret,q@a:port", "ftp://u:secret@a", "a:1,http://u:secret@b/v1"] {
+            assert!(!shown(text).expect_err(text).contains("secret"), "{text}");
+        }
         shown("a:1,").expect_err("an empty address");
     }
 
