@@ -83,6 +83,16 @@ impl Remote {
         &self.clients[self.current.load(Relaxed)]
     }
 
+    /// Returns the index of the server that gets the next request.
+    pub(crate) fn current_server(&self) -> usize {
+        self.current.load(Relaxed)
+    }
+
+    /// Moves on from the server at `index`, unless a concurrent request has done so already.
+    pub(crate) fn leave_server(&self, index: usize) {
+        let _ = self.current.compare_exchange(index, (index + 1) % self.clients.len(), Relaxed, Relaxed);
+    }
+
     /// Reads the credentials again, and returns true if they have changed. A failed request does this by itself.
     pub(crate) fn reload_credentials(&self) -> bool {
         self.clients.iter().filter(|client| client.reload()).count() > 0
@@ -193,8 +203,7 @@ impl Remote {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            // A concurrent request may have moved on already.
-            let _ = self.current.compare_exchange(index, (index + 1) % count, Relaxed, Relaxed);
+            self.leave_server(index);
             failure = self.send_error(&error, effect, &client.address.shown);
             if effect == Effect::Write && !error.is_connect() {
                 break;

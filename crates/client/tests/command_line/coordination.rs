@@ -235,3 +235,25 @@ async fn keep_alive_continues_until_scatter_reports_the_end() {
     run.call("PUT").await.fail(404, "session-not-found");
     assert_eq!(run.finish().await.0.code(), Some(3));
 }
+
+#[tokio::test]
+async fn keep_alives_leave_a_silent_gateway_and_stay_at_one_that_answers() {
+    // The mock plays both gateways. No request times out during the test.
+    let mut run = Run::start_with(&["sessions", "keep-alive", ID, "--timeout", "5m"], |command| {
+        let gateway = command.as_std().get_envs().find(|(name, _)| *name == "SCATTER_GATEWAY");
+        let mock = gateway.and_then(|(_, value)| value?.to_str()).expect("an address").to_owned();
+        command.env("SCATTER_GATEWAY", format!("{mock}/a,{mock}/b"));
+    })
+    .await;
+    run.call("PUT /a/").await.grant_session(2000);
+    let mut answered_in_a_row = 0;
+    while answered_in_a_row < 2 {
+        let call = run.call("PUT").await;
+        if call.line.starts_with("PUT /b/") {
+            call.grant_session(2000);
+            answered_in_a_row += 1;
+        } else {
+            answered_in_a_row = 0;
+        }
+    }
+}

@@ -44,25 +44,35 @@ impl Session {
         // A retry does not cancel earlier requests: a silent connection delays nothing, and a slow reply still counts.
         let mut in_flight = FuturesUnordered::new();
         let (mut next_retry, mut is_failing) = (Duration::ZERO, false);
+        // The number of the latest keep-alive, and its server for as long as it is unanswered.
+        let (mut latest, mut silent_server) = (0_u64, None);
         loop {
             let due = next_retry.max(*self.renewed.borrow() + self.ttl / KEEP_ALIVES_PER_TTL);
             tokio::select! {
                 () = tokio::time::sleep(due.saturating_sub(uptime())), if in_flight.len() < MAX_IN_FLIGHT => {
                     next_retry = uptime() + self.ttl / RETRIES_PER_TTL;
-                    in_flight.push(super::renew(remote, &self.id));
-                }
-                Some(result) = in_flight.next() => match result {
-                    Ok(session) => {
-                        is_failing = false;
-                        self.renewed.send_modify(|renewed| *renewed = (*renewed).max(*session.renewed.borrow()));
+                    if let Some(server) = silent_server {
+                        remote.leave_server(server);
                     }
-                    Err(failure) if self.is_ended_by(&failure) => return failure,
-                    Err(failure) => {
-                        if !std::mem::replace(&mut is_failing, true) {
-                            notices::post(&format!("a keep-alive failed: {}; retrying", failure.text));
+                    latest += 1;
+                    silent_server = Some(remote.current_server());
+                    in_flight.push(async move { (latest, super::renew(remote, &self.id).await) });
+                }
+                Some((number, result)) = in_flight.next() => {
+                    silent_server = silent_server.filter(|_| number != latest);
+                    match result {
+                        Ok(session) => {
+                            is_failing = false;
+                            self.renewed.send_modify(|renewed| *renewed = (*renewed).max(*session.renewed.borrow()));
+                        }
+                        Err(failure) if self.is_ended_by(&failure) => return failure,
+                        Err(failure) => {
+                            if !std::mem::replace(&mut is_failing, true) {
+                                notices::post(&format!("a keep-alive failed: {}; retrying", failure.text));
+                            }
                         }
                     }
-                },
+                }
             }
         }
     }
