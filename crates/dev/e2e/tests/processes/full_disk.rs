@@ -2,6 +2,7 @@
 
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Credentials, Request};
+use scatter_e2e::operator::Operator;
 use scatter_e2e::sessions::Session;
 use scatter_e2e::small_disk;
 use scatter_e2e::wait;
@@ -260,6 +261,11 @@ fn full_member_catches_up_when_space_is_freed() {
     expect_all(to, &written);
     assert_ne!(cluster.leader_without(&[small]), small);
     put_with_retries(to, "through", b"the full one");
+    put_with_retries(to, "a/small", b"prefix");
+    let operator = Operator { admin: cluster.start_admin() };
+    wait::until_true("doctor names the largest prefix", || {
+        String::from_utf8_lossy(&operator.scatterctl(&["doctor"]).stdout).contains("The largest prefixes: fill/ (")
+    });
     std::fs::remove_file(&ballast).expect("the ballast file is removed");
     wait::until_true("the node reports free space", || cluster.nodes[small].status()["disk_full"] == false);
     let leader = cluster.leader();

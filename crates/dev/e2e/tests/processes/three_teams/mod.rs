@@ -1,4 +1,4 @@
-//! Takes three teams through quotas, usage, sessions, auditing and revocation, on a cluster with TLS.
+//! Takes three teams through quotas, usage, sessions, auditing, hot keys, revocation and rate limits, with TLS.
 //!
 //! `search` and `config` have tokens. `shop` is a Kubernetes namespace, whose prefix comes from its JWT.
 
@@ -17,5 +17,7 @@ pub(crate) fn run(released: Option<&Path>) {
     oversight::the_operator_ends_leaked_sessions(&rig);
     quotas::the_consul_ports_enforce_a_quota(&rig);
     oversight::audit_and_history_explain_each_change(&rig);
+    oversight::only_readers_see_a_hot_key(&rig);
     oversight::doctor_finds_the_gateway_that_missed_a_revocation(&mut rig);
+    quotas::each_namespace_has_its_own_rate_limit(&mut rig);
 }

@@ -1,5 +1,6 @@
 //! What the teams and the operator can see and do.
 
+use super::quotas::lead_all;
 use super::rig::{COPY, Rig, SEARCH_BYTES, SHOP_USER, list};
 use scatter_e2e::cluster::text;
 use scatter_e2e::process::Process;
@@ -102,6 +103,26 @@ pub(super) fn audit_and_history_explain_each_change(rig: &Rig) {
         ["config", "put", "applied", "secret-1"],
     ]);
     assert_eq!(Value::from_iter(versions.iter().map(explain)), expected);
+}
+
+pub(super) fn only_readers_see_a_hot_key(rig: &Rig) {
+    // Only a leader of the current release samples keys.
+    let leader = rig.cluster.nodes[0].id();
+    let load = rig.command("shop", "bench -c 32 -d 10m -k 1 -r 100 --prefix ns-shop/favourite");
+    let _load = Process::start("load", load, &rig.cluster.dir().join("load.log"));
+    let wait_for_hot = |user: &str| {
+        wait::until(&format!("{user} sees the hot partition"), || {
+            lead_all(rig, 2, &leader);
+            rig.admin.groups().iter().find_map(|group| {
+                let reply = rig.user(user).send(rig.admin.admin, &format!("GET groups/{}", group.id), &[], "");
+                (reply.json()["hot"]["partitions"][0]["name"] == "ns-shop").then_some(reply)
+            })
+        })
+    };
+    let shown = wait_for_hot("operator").json();
+    assert!(text(&shown["hot"]["keys"][0]["name"]).starts_with("ns-shop/favourite"), "{shown}");
+    let shown = wait_for_hot("viewer").text();
+    assert!(!shown.contains("favourite"), "{shown}");
 }
 
 pub(super) fn doctor_finds_the_gateway_that_missed_a_revocation(rig: &mut Rig) {

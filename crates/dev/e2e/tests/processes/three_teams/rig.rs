@@ -24,13 +24,14 @@ pub(super) const SHOP_USER: &str = "cluster:system:serviceaccount:shop:web";
 /// The second gateway's copy of the auth file.
 pub(super) const COPY: &str = "copy.toml";
 
-/// Gives each namespace two keys on the Consul port.
+/// Gives each namespace two keys on the Consul port. Without a rate of its own, the entry would lift the guide's.
 const CONSUL_ENTRIES: &str = "
 [role.consul]
 own = ['consul/ns-{kubernetes.io/namespace}/']
 [who.consul]
 roles = ['consul']
 jwt = { issuer = 'cluster' }
+requests_per_second = 2000
 [prefix.'consul/ns-{kubernetes.io/namespace}/']
 keys = 2
 ";
@@ -130,10 +131,12 @@ impl Rig {
     fn add_teams(&self) {
         self.scatterctl(0, "operator", &format!("auth add-team search --bytes {SEARCH_BYTES}"));
         self.scatterctl(0, "operator", "auth add-team config --keys 100 --audit");
+        self.scatterctl(0, "operator", "auth add-team viewer");
         let guide = include_str!("../../../../../../docs/how-to/share.md");
         let entries = guide.split("```toml\n").nth(1).and_then(|block| block.split("```").next()).expect("a block");
         let issuer = format!("issuer = 'kubernetes'\nkeys = '{}'", self.security.path("keys.json").display());
         let file = self.security.read("auth.toml") + "\n" + &entries.replace("kubernetes = true", &issuer);
+        let file = file.replace(r#"own = ["viewer/"]"#, "status = true");
         for name in ["auth.toml", COPY] {
             self.security.write(name, &format!("{file}{CONSUL_ENTRIES}"));
         }
@@ -142,18 +145,20 @@ impl Rig {
         let public = json!({ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.public_key()) });
         self.security.write("keys.json", &json!({ "keys": [public] }).to_string());
         let end = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_secs() + 3600;
-        for namespace in ["shop", "consul"] {
+        for name in ["shop", "consul", "blog", "mail", "mail.worker"] {
+            let (namespace, account) = name.split_once('.').unwrap_or((name, "web"));
             let claims = json!({
                 "iss": "kubernetes", "aud": ["scatter"], "exp": end,
-                "sub": format!("system:serviceaccount:{namespace}:web"), "kubernetes.io": { "namespace": namespace },
+                "sub": format!("system:serviceaccount:{namespace}:{account}"),
+                "kubernetes.io": { "namespace": namespace },
             });
             let text = [json!({ "alg": "EdDSA" }), claims].map(|it| URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
             let jwt = format!("{text}.{}", URL_SAFE_NO_PAD.encode(key.sign(text.as_bytes())));
-            self.security.write(&format!("{namespace}.token"), &jwt);
+            self.security.write(&format!("{name}.token"), &jwt);
         }
     }
 
-    /// Returns the operator, a team, or a pod of the namespace `shop` or `consul`.
+    /// Returns the operator, a team, the `viewer` with only `status`, or a pod named `NAMESPACE[.ACCOUNT]`.
     pub(super) fn user(&self, name: &str) -> User {
         let header = format!("Authorization: Bearer {}", self.security.read(&format!("{name}.token")).trim());
         User(Credentials { header: Some(header), ..self.security.operator() })
