@@ -6,9 +6,6 @@ use std::net::IpAddr;
 /// The first segment of every API path.
 const FIRST_SEGMENT: &str = "v1";
 
-const AMBIGUOUS: &str = "a comma before `@` is ambiguous; begin each address of a list with http:// or https://, or \
-    write a comma in a password as %2C";
-
 /// The address of a server.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
@@ -23,14 +20,11 @@ pub(crate) struct Address {
 
 impl Address {
     /// Parses one or more addresses with commas between them. A single address may have a comma in its credentials,
-    /// unless the text is also a valid list.
+    /// as in release 0.4.0. In a list, an address with credentials therefore needs its scheme.
     pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
-        let list = text.split(',').map(|part| Self::parse_part(part, text.contains('@'))).collect();
-        let single = Self::parse(text).ok().filter(|it| it.base.contains(',') && !it.shown.contains(','));
-        match (single, list) {
-            (None, list) => list,
-            (Some(single), Err(_)) => Ok(vec![single]),
-            (Some(_), Ok(_)) => Err(AMBIGUOUS.to_owned()),
+        match Self::parse(text) {
+            Ok(single) if single.base.contains(',') && !single.shown.contains(',') => Ok(vec![single]),
+            _ => text.split(',').map(|part| Self::parse_part(part, text.contains('@'))).collect(),
         }
     }
 
@@ -118,13 +112,10 @@ mod tests {
         for text in ["http://a:1,http://b:2", "a:1, b:2", "http://u:p@a:1,http://u:p@b:2"] {
             assert_eq!(shown(text).expect(text), ["http://a:1", "http://b:2"]);
         }
-        for text in ["http://u:p,q@a:1", "u:p,q@a:1", "u:1%2Cq@a:1"] {
+        for text in ["http://u:p,q@a:1", "u:p,q@a:1", "u:1%2Cq@a:1", "u:1,q@a:1"] {
             assert_eq!(shown(text).expect(text), ["http://a:1"]);
         }
         assert_eq!(shown("a:1,http://u:p@b:2").expect("a list"), ["http://a:1", "http://b:2"]);
-        for text in ["http://a:1,u:p@b:2", "u:p@a:1,u:p@b:2", "u:1,q@a:1"] {
-            assert_eq!(shown(text).expect_err(text), AMBIGUOUS);
-        }
         for text in ["u:secret,q@a:port", "ftp://u:secret@a", "a:1,http://u:secret@b/v1"] {
             assert!(!shown(text).expect_err(text).contains("secret"), "{text}");
         }
