@@ -1,4 +1,4 @@
-//! What `scatterctl` and the admin server tell an operator about teams.
+//! Tests the reports about teams that `scatterctl` and the admin server give an operator.
 
 use super::command_line::shell;
 use super::{add_user, admin, gateway, reload, send};

@@ -1,4 +1,4 @@
-//! What the teams and the operator can see and do.
+//! Checks the permissions of the teams, and the reports and commands of the operator.
 
 use super::quotas::lead_all;
 use super::rig::{COPY, Rig, SEARCH_BYTES, SHOP_USER, list};
