@@ -206,21 +206,26 @@ conda() {
     echo "$folder/$2"
 }
 
+# environment PREFIX PACKAGE...: installs conda packages with their dependencies, once. Call it in a subshell, which
+# holds the environment's lock until it ends.
+environment() {
+    exec 9>"$1.lock"
+    flock 9
+    [ ! -e "$1/complete" ] || return 0
+    command -v micromamba >/dev/null || fail "micromamba is missing; it installs ${*:2}"
+    rm -rf "$1"
+    work=$(mktemp -d "$cache/fetch.XXXXXX")
+    trap 'rm -rf "$work"' EXIT
+    micromamba create -q -y -r "$work" -p "$1" --override-channels -c conda-forge "${@:2}" >&2 \
+        || fail "could not install ${*:2}"
+    touch "$1/complete"
+}
+
 # javascript PROGRAM: a program from one environment with Biome, TypeScript and Node.js. The PATH is not searched.
 javascript() (
     biome=2.4.10 typescript=5.9.3
     prefix=$cache/biome-$biome-typescript-$typescript
-    exec 9>"$prefix.lock"
-    flock 9
-    if [ ! -e "$prefix/complete" ]; then
-        command -v micromamba >/dev/null || fail "micromamba is missing; it installs Biome, TypeScript and Node.js"
-        rm -rf "$prefix"
-        work=$(mktemp -d "$cache/fetch.XXXXXX")
-        trap 'rm -rf "$work"' EXIT
-        micromamba create -q -y -r "$work" -p "$prefix" --override-channels -c conda-forge \
-            "biome=$biome" "typescript=$typescript" >&2 || fail "could not install Biome and TypeScript"
-        touch "$prefix/complete"
-    fi
+    environment "$prefix" "biome=$biome" "typescript=$typescript"
     echo "$prefix/bin/$1"
 )
 
@@ -241,19 +246,9 @@ find_npm() { on_path npm || javascript npm; }
 golang() (
     go=1.26.3 linter=2.12.2
     prefix=$cache/go-$go-golangci-lint-$linter
-    exec 9>"$prefix.lock"
-    flock 9
-    if [ ! -e "$prefix/complete" ]; then
-        command -v micromamba >/dev/null || fail "micromamba is missing; it installs Go and golangci-lint"
-        rm -rf "$prefix"
-        work=$(mktemp -d "$cache/fetch.XXXXXX")
-        trap 'rm -rf "$work"' EXIT
-        micromamba create -q -y -r "$work" -p "$prefix" --override-channels -c conda-forge \
-            "go-nocgo=$go" "golangci-lint=$linter" >&2 || fail "could not install Go and golangci-lint"
-        # The race detector needs a C compiler, and this build of Go names none. It also must not download a newer Go.
-        printf '%s\n' CGO_ENABLED=1 CC=cc GOTOOLCHAIN=local >"$prefix/go/go.env"
-        touch "$prefix/complete"
-    fi
+    environment "$prefix" "go-nocgo=$go" "golangci-lint=$linter"
+    # The race detector needs a C compiler, and this build of Go names none. It also must not download a newer Go.
+    grep -qsx CC=cc "$prefix/go/go.env" || printf '%s\n' CGO_ENABLED=1 CC=cc GOTOOLCHAIN=local >"$prefix/go/go.env"
     echo "$prefix/bin/$1"
 )
 
