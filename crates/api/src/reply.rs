@@ -253,15 +253,17 @@ pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
 
 /// Adds the `Scatter-Group` and `Scatter-Epoch` headers.
 fn add_group_headers(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
+    const SLOTS: usize = 64;
+    type Cached = (GroupId, Epoch, HeaderValue, HeaderValue);
     thread_local! {
-        /// A cache of the last header values, because consecutive replies usually come from the same group.
-        static LAST: RefCell<Option<(GroupId, Epoch, HeaderValue, HeaderValue)>> = const { RefCell::new(None) };
+        /// A cache of the header values of recent groups, indexed by the low bits of their random IDs.
+        static RECENT: RefCell<[Option<Cached>; SLOTS]> = const { RefCell::new([const { None }; SLOTS]) };
     }
-    let (group, epoch) = LAST.with_borrow_mut(|last| match last {
+    let (group, epoch) = RECENT.with_borrow_mut(|recent| match &mut recent[group.0 as usize % SLOTS] {
         Some((known, at, group_text, epoch_text)) if *known == group && *at == epoch => {
             (group_text.clone(), epoch_text.clone())
         }
-        _ => {
+        last => {
             let group_text = format_header(format_args!("{group}"));
             let epoch_text = format_header(format_args!("{}.{}", epoch.configuration, epoch.range));
             *last = Some((group, epoch, group_text.clone(), epoch_text.clone()));

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom as _;
 use scatter_protocol::group::{Descriptor, Member, Role};
-use scatter_protocol::ring::{Position, routing};
+use scatter_protocol::ring::{Key, Position, routing};
 use scatter_protocol::types::{Ballot, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -50,13 +50,22 @@ impl RingView {
     /// Returns the cached owner of `position`.
     #[must_use]
     pub fn owner(&self, position: &Position) -> Option<&Arc<Descriptor>> {
-        self.closest_before(position).next().filter(|route| route.range.contains(position))
+        self.owner_at(&position.0)
+    }
+
+    /// Like [`Self::owner`], for a key.
+    pub(crate) fn owner_of(&self, key: &Key) -> Option<&Arc<Descriptor>> {
+        self.whole().or_else(|| self.owner_at(&key.position_bytes()))
+    }
+
+    fn owner_at(&self, position: &[u8]) -> Option<&Arc<Descriptor>> {
+        self.closest_before(position).next().filter(|route| route.range.contains_bytes(position))
     }
 
     /// Iterates backward around the ring, from the route that starts closest before `position`.
-    pub(crate) fn closest_before(&self, position: &Position) -> impl Iterator<Item = &Arc<Descriptor>> + use<'_> {
+    pub(crate) fn closest_before(&self, position: &[u8]) -> impl Iterator<Item = &Arc<Descriptor>> + use<'_> {
         let routes = &self.table.routes;
-        let (before, after) = routes.split_at(routes.partition_point(|route| route.range.start <= *position));
+        let (before, after) = routes.split_at(routes.partition_point(|route| *route.range.start.0 <= *position));
         before.iter().rev().chain(after.iter().rev()).map(|route| self.updated(route))
     }
 

@@ -429,8 +429,7 @@ impl Client {
 
     /// Returns the group that probably owns `key`.
     pub(crate) fn owner(&self, key: &Key) -> Option<GroupId> {
-        let view = self.shared.cache.view();
-        view.whole().or_else(|| view.owner(&key.position())).map(|route| route.group)
+        self.shared.cache.view().owner_of(key).map(|route| route.group)
     }
 
     /// Describes a request that has to wait in the client. A user has one flow for each group, so that a slow group

@@ -122,7 +122,6 @@ enum RetryTiming {
 pub(crate) struct RetryLoop<'a, W> {
     shared: &'a Arc<Shared>,
     routing_key: RoutingKey<'a>,
-    position: Option<Position>,
     choice: ReplicaChoice,
     may_use_member: bool,
     /// The follower that received the first attempt, until the read falls back to the leader.
@@ -173,7 +172,6 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         Self {
             shared,
             routing_key,
-            position: None,
             choice,
             may_use_member: false,
             member: None,

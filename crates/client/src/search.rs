@@ -139,7 +139,7 @@ impl Shared {
     /// All positions within one cached range, or one gap between ranges, share a walk. Otherwise every request to a
     /// group that has moved or lost its leader would start its own walk, and these would delay all other searches.
     pub(crate) fn search_owner(self: &Arc<Self>, position: &Position) {
-        let closest = self.cache.view().closest_before(position).next().cloned();
+        let closest = self.cache.view().closest_before(&position.0).next().cloned();
         let Some((goal, closest)) = Boundary::new(position.clone()).zip(closest) else { return self.search_ring() };
         let owner = closest.range.contains(position).then_some(closest.group);
         let topic = owner.map_or(Topic::Gap(closest.group), Topic::Range);

@@ -56,7 +56,7 @@ pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary, suspect: Option<
 /// `search` is looking for.
 fn next(search: &mut Search, view: &RingView) -> Option<NodeId> {
     let position = search.position().clone();
-    search.next_node(view.closest_before(&position).map(Arc::as_ref))
+    search.next_node(view.closest_before(&position.0).map(Arc::as_ref))
 }
 
 #[cfg(test)]

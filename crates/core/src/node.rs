@@ -35,7 +35,7 @@ use crate::replica::{Context, Replica, Role};
 use crate::rng::Rng;
 use crate::time::{Instant, Now};
 use crate::types::{ClusterId, FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
-use index::Index;
+use index::{Groups, Index, groups_up_to};
 use standing::Witness;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -488,7 +488,8 @@ impl Node {
     }
 
     fn flush_touched(&mut self, now: Now, effects: &mut Effects) {
-        for group in std::mem::take(&mut self.touched) {
+        // Unlike taking the set, emptying it keeps its memory for the next batch.
+        for group in Groups::from_iter(std::iter::from_fn(|| self.touched.pop_first())) {
             self.with_replica(now, group, effects, |replica, cx| replica.flush(cx));
             self.touched.remove(&group);
             if self.replicas.get(&group).is_some_and(|replica| replica.waits_for_apply()) {
@@ -628,9 +629,7 @@ impl Node {
 
     fn on_tick(&mut self, now: Now, effects: &mut Effects) {
         self.tick_bootstrap(now, effects);
-        let due: BTreeSet<GroupId> =
-            self.index.deadlines.iter().take_while(|(at, _)| *at <= now.instant).map(|(_, group)| *group).collect();
-        for group in due {
+        for group in groups_up_to(&self.index.deadlines, now.instant) {
             // A coalesced node heartbeat postpones a replica's timer without updating the node's index of deadlines.
             // Correct the index if the timer is not actually due.
             let deadline = self.replicas.get(&group).and_then(|replica| replica.deadline());

@@ -1,7 +1,7 @@
 //! The node's admission control: one [`Controller`] per resource, shared by all threads.
 //!
 //! A request that finds room starts on the calling thread. Otherwise it waits, and [`dispatch`] starts or refuses it on
-//! the consensus thread. The large requests of jobs pass a controller of their own before that of their resource. It
+//! the client threads. The large requests of jobs pass a controller of their own before that of their resource. It
 //! slows them down while small requests are delayed, but refuses none. So do other large writes, but only while a small
 //! request of another user is delayed, and without the pauses of a job.
 
@@ -29,7 +29,7 @@ const LARGE: usize = 4;
 /// The delay that a refusal suggests. A delay also tells the client that the node sheds load, so it does not retry.
 const RETRY_AFTER_MS: u32 = 100;
 
-/// The dispatcher yields to the event loop after starting this many requests of one queue.
+/// The dispatcher yields to other tasks after starting this many requests of one queue.
 const MAX_DISPATCH_BATCH: usize = 512;
 
 /// The sender and the deadline of a request.

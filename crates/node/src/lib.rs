@@ -18,8 +18,8 @@
 //!
 //! | thread | job | module |
 //! | --- | --- | --- |
-//! | Tokio workers | HTTP requests, and reads of cached values | [`backend`], [`service`] |
-//! | `consensus` | The event loop, the core, gossip, policies and the peer port | [`driver`], [`transport`] |
+//! | Tokio workers | HTTP requests, the peer port's clients, and reads of cached values | [`client_threads`] |
+//! | `consensus` | The event loop, the core, gossip, policies and peers | [`driver`], [`transport`] |
 //! | `log` | Appends to the consensus log and fsyncs it | [`storage::fsync`] |
 //! | `log-prepare`, `log-remove` | Preallocate and delete log segments | [`storage::log`] |
 //! | `apply` | Applies decided entries, installs snapshots and wakes long polls | [`apply`] |
@@ -38,12 +38,15 @@
 //! | `report` | Builds the description and the status of a node that knows many groups | [`service`] |
 //! | Tokio blocking pool | Reads that miss the caches | [`disk_reads`] |
 //!
+//! With fewer than four cores, the `consensus` thread also serves the peer port's clients, in [`time_slices`].
+//!
 //! Threads send [`events`] to the driver and share read-mostly state through [`serving`]. Background threads lower
 //! their [`priority`].
 //!
 //! # Other modules
 //!
-//! - Startup: [`settings`], [`memory`] (the memory budget), [`boot`] (recovery) and [`advertise`] (address detection).
+//! - Startup: [`program`] (the order of steps), [`settings`], [`memory`] (the memory budget), [`boot`] (recovery) and
+//!   [`advertise`] (address detection).
 //! - Cluster management: [`peer_admission`], [`gossip`], [`policy_runner`] and [`admin_plans`] (checks and dry runs).
 //! - Observability: [`status`], [`metrics`], [`request_trace`], [`elections`] and [`resources`] (load measurement).
 
@@ -56,6 +59,7 @@ pub mod backend;
 mod batcher;
 pub mod boot;
 pub mod checks;
+pub mod client_threads;
 pub mod clock;
 pub mod disk_reads;
 pub mod driver;
@@ -72,6 +76,7 @@ pub mod metrics;
 pub mod peer_admission;
 pub mod policy_runner;
 pub mod priority;
+pub mod program;
 pub mod request_trace;
 pub mod resolver_calls;
 pub mod resources;
@@ -79,8 +84,10 @@ pub mod service;
 pub mod serving;
 pub mod set_aside;
 pub mod settings;
+mod startup_http;
 pub mod status;
 pub mod storage;
 mod thread_pool;
+pub mod time_slices;
 pub mod transport;
 pub mod watchdog;

@@ -1,11 +1,11 @@
 //! `scatter-node salvage`: exports the current keys of a stopped node's groups that have no other voter.
 
-use crate::Failure;
 use scatter_core::ring::Key;
 use scatter_core::salvage::{Finding, salvage};
 use scatter_core::store::Store as _;
 use scatter_core::store::overlay::Overlay;
 use scatter_core::txn::KeyRow;
+use scatter_node::program::Failure;
 use scatter_node::storage::log::ReadOnlyLog;
 use scatter_node::storage::rocks;
 use serde_json::{Value, json};

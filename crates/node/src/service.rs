@@ -25,6 +25,7 @@ pub(crate) use watches::{MAX_WATCH_POLLS, poll_weight};
 
 use crate::apply::{LongPollJob, LongPollWaiter, WatchJob};
 use crate::batcher::Batcher;
+use crate::client_threads::ClientThreads;
 use crate::events::{Event, Inbox, ReadAt, Reader, Waiter};
 use crate::request_trace::TracedWaiter;
 use crate::serving::{ReplicaView, ServingState};
@@ -57,7 +58,7 @@ const MAX_MIDPOINT_SEARCHES: usize = 2;
 pub struct NodeService {
     serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
-    /// Collects the reads and writes from tasks in this process, and passes them to the inbox in batches.
+    /// Collects the reads and writes from the Tokio workers, and passes them to the inbox in batches.
     batcher: Arc<Batcher<Event>>,
     identity: Arc<Identity>,
     /// Persists the draining state across restarts.
@@ -235,8 +236,17 @@ impl NodeService {
         let is_local = matches!(waiter, Waiter::Task(..));
         self.admit(group, demand, waiter, move |service, waiter| {
             let event = event(service, waiter);
-            if is_local { service.batcher.send(event) } else { service.inbox.push(event) }
+            service.send(event, is_local);
         });
+    }
+
+    /// Sends the event of a read or write to the driver. `is_local` is true if the request comes from this process.
+    fn send(&self, event: Event, is_local: bool) {
+        match self.serving.client_threads {
+            // The driver runs after the calling task, so the inbox collects the batch.
+            ClientThreads::EventLoop(_) if !is_local => self.inbox.push(event),
+            ClientThreads::EventLoop(_) | ClientThreads::Workers(_) => self.batcher.send(event),
+        }
     }
 
     /// Handles a batch whose keys appear to span several groups. First confirms this node's leadership with a ReadIndex
@@ -300,7 +310,7 @@ fn malformed(text: &str) -> ReplyBody {
 
 /// Returns true if any key is outside the group's range.
 fn spans_groups(replica: &ReplicaView, keys: &[&Key]) -> bool {
-    keys.iter().any(|key| !replica.range.contains(&key.position()))
+    keys.iter().any(|key| !replica.range.contains_bytes(&key.position_bytes()))
 }
 
 /// Rounds up to milliseconds, so that staleness is never understated.

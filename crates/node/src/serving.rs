@@ -5,17 +5,20 @@
 //! or members change. The driver publishes each group's leader. A reading thread loads the current table and reads the
 //! store. It then checks the replica's `ReadGate` to verify that the table was still valid during the read.
 
+mod confirmed;
 mod deferred;
 mod hints;
 mod hot_keys;
 mod leaders;
 mod stats;
 
+pub(crate) use confirmed::Confirmation;
 pub use hot_keys::{HotKeys, HotName, MAX_HOT};
 pub use leaders::{Leaders, Leadership};
 pub use stats::ReplicaStats;
 
 use crate::admission::Admission;
+use crate::client_threads::ClientThreads;
 use crate::disk_reads::DiskReads;
 use crate::last_backup::Latest;
 use crate::metrics::NodeCounts;
@@ -192,19 +195,23 @@ impl ReplicaTable {
         {
             return Some(only).filter(|only| !only.is_quarantined);
         }
-        self.owner_at(&key.position())
+        self.owner_at_bytes(&key.position_bytes())
     }
 
     /// Like [`Self::owner`], but for a ring position.
     #[must_use]
     pub fn owner_at(&self, position: &Position) -> Option<&Arc<ReplicaView>> {
+        self.owner_at_bytes(&position.0)
+    }
+
+    fn owner_at_bytes(&self, position: &[u8]) -> Option<&Arc<ReplicaView>> {
         if self.overlaps {
-            let claims = self.by_start.iter().filter(|replica| replica.range.contains(position));
+            let claims = self.by_start.iter().filter(|replica| replica.range.contains_bytes(position));
             return claims.max_by_key(|replica| (replica.range_version, replica.group)).filter(|it| !it.is_quarantined);
         }
-        let after = self.by_start.partition_point(|replica| replica.range.start <= *position);
+        let after = self.by_start.partition_point(|replica| *replica.range.start.0 <= *position);
         let claim = if after == 0 { self.by_start.last() } else { self.by_start.get(after - 1) };
-        claim.filter(|replica| replica.range.contains(position) && !replica.is_quarantined)
+        claim.filter(|replica| replica.range.contains_bytes(position) && !replica.is_quarantined)
     }
 
     /// Returns the local replica of `group`.
@@ -339,6 +346,8 @@ impl NodeView {
 pub struct ServingState {
     /// The queues and windows that client requests pass.
     pub admission: Arc<Admission>,
+    /// The threads that serve the peer port's clients.
+    pub client_threads: ClientThreads,
     /// The data store.
     pub store: RocksStore,
     /// The thread pool for reads that need disk I/O.
@@ -388,11 +397,13 @@ impl ServingState {
         store: RocksStore,
         counts: NodeCounts,
         admission: Arc<Admission>,
+        client_threads: ClientThreads,
         settings: crate::status::ReportedSettings,
         guard: SecurityContext,
     ) -> Self {
         Self {
             admission,
+            client_threads,
             store,
             disk_reads: DiskReads::default(),
             groups: ArcSwap::default(),

@@ -10,6 +10,7 @@ use crate::types::{
     OperationCounter, RangeVersion, ReplicaName, RequestId, Slot, TabletId, Version, WriteId,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use std::cell::Cell;
 
 /// The maximum number of elements in a decoded list.
 pub const MAX_LIST: usize = 1 << 20;
@@ -56,10 +57,26 @@ pub trait Encode {
 
     /// Encodes the value into a new buffer.
     fn to_bytes(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        self.encode(&mut out);
-        out.freeze()
+        build_bytes(|out| self.encode(out))
     }
+}
+
+/// Returns the bytes that `write` appends to an empty buffer. A short result costs one allocation of its exact size.
+pub fn build_bytes(write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    /// The capacity of each thread's buffer. A result that fills more than half of it takes the buffer along.
+    const BUFFER_BYTES: usize = 8 << 10;
+    thread_local! {
+        static BUFFER: Cell<Option<BytesMut>> = const { Cell::new(None) };
+    }
+    let mut out = BUFFER.take().unwrap_or_else(|| BytesMut::with_capacity(BUFFER_BYTES));
+    write(&mut out);
+    if out.len() > BUFFER_BYTES / 2 || out.capacity() > BUFFER_BYTES {
+        return out.freeze();
+    }
+    let bytes = Bytes::copy_from_slice(&out);
+    out.clear();
+    BUFFER.set(Some(out));
+    bytes
 }
 
 /// A value that can be deserialized. Decoded byte strings are slices of the input, not copies.

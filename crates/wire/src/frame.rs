@@ -4,7 +4,7 @@
 //! bytes arrive, so a peer cannot exhaust memory by announcing large frames.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use scatter_protocol::codec::{Decode, DecodeError, Encode};
+use scatter_protocol::codec::{Decode, DecodeError, Encode, build_bytes};
 
 /// The default maximum size of a frame in bytes.
 pub const DEFAULT_FRAME_LIMIT: usize = 32 << 20;
@@ -144,12 +144,13 @@ impl Frame {
     /// Builds a frame from the payload that `write` appends.
     #[must_use]
     pub fn build(write: impl FnOnce(&mut BytesMut)) -> Self {
-        let mut out = BytesMut::with_capacity(256);
-        out.put_u32_le(0);
-        write(&mut out);
-        let end = out.len();
-        write_length(&mut out, 0, end);
-        Self { head: out.freeze(), tail: Bytes::new() }
+        let head = build_bytes(|out| {
+            out.put_u32_le(0);
+            write(out);
+            let end = out.len();
+            write_length(out, 0, end);
+        });
+        Self { head, tail: Bytes::new() }
     }
 
     /// Returns the frame's bytes as two buffers for a vectored write. The second buffer may be empty.

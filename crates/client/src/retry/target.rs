@@ -45,12 +45,11 @@ impl<W: Work> RetryLoop<'_, W> {
         route.is_none_or(|route| route.configuration.voters().any(|voter| !self.old_voters.contains(&voter.node)))
     }
 
-    pub(super) fn route<'v>(&mut self, view: &'v crate::cache::RingView) -> Option<&'v Arc<Descriptor>> {
+    pub(super) fn route<'v>(&self, view: &'v crate::cache::RingView) -> Option<&'v Arc<Descriptor>> {
         match self.routing_key {
             RoutingKey::Group(group) => view.group(group),
             RoutingKey::Position(position) => view.owner(position),
-            RoutingKey::Key(_) if view.whole().is_some() => view.whole(),
-            RoutingKey::Key(key) => view.owner(self.position.get_or_insert_with(|| key.position())),
+            RoutingKey::Key(key) => view.owner_of(key),
         }
     }
 
@@ -106,10 +105,7 @@ impl<W: Work> RetryLoop<'_, W> {
         match self.routing_key {
             RoutingKey::Group(_) => self.shared.search_ring(),
             RoutingKey::Position(position) => self.shared.search_owner(position),
-            RoutingKey::Key(key) => {
-                let position = self.position.get_or_insert_with(|| key.position());
-                self.shared.search_owner(position);
-            }
+            RoutingKey::Key(key) => self.shared.search_owner(&key.position()),
         }
     }
 

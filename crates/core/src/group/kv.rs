@@ -17,6 +17,7 @@ use crate::types::{FeatureLevel, TabletId, Version};
 use crate::usage::Totals;
 use crate::watch::{ChangeKind, DeleteCause, Record};
 use bytes::Bytes;
+use smallvec::SmallVec;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::xxh3_64;
@@ -78,7 +79,7 @@ pub(super) struct RecentWrites {
 }
 
 /// One half of the cache. It is never iterated, so its order cannot affect determinism.
-type KeyMetaMap = HashMap<Box<[u8]>, Option<KeyMeta>, BuildHasherDefault<KeyHasher>>;
+type KeyMetaMap = HashMap<SmallVec<[u8; 48]>, Option<KeyMeta>, BuildHasherDefault<KeyHasher>>;
 
 impl RecentWrites {
     /// Returns the cached metadata of `key`. `Some(None)` means that the key is known to be absent.
@@ -105,7 +106,10 @@ impl RecentWrites {
     /// reached the store.
     pub(super) fn rotate(&mut self, limits: &Limits) {
         if self.younger.len() * 2 > limits.recent_keys || self.bytes * 2 > limits.recent_keys * RECENT_KEY_BYTES {
-            self.older = std::mem::take(&mut self.younger);
+            std::mem::swap(&mut self.older, &mut self.younger);
+            // Keep the memory for as many keys as the last generation had.
+            self.younger.clear();
+            self.younger.shrink_to(self.older.len());
             self.bytes = 0;
         }
     }

@@ -396,10 +396,10 @@ pub(super) fn unversioned(record: Bytes, version: u8, what: &'static str) -> Res
 
 /// Encodes a record with its format byte.
 pub(super) fn versioned(version: u8, value: &impl Encode) -> Bytes {
-    let mut out = bytes::BytesMut::with_capacity(256);
-    out.put_u8(version);
-    value.encode(&mut out);
-    out.freeze()
+    crate::codec::build_bytes(|out| {
+        out.put_u8(version);
+        value.encode(out);
+    })
 }
 
 #[cfg(test)]

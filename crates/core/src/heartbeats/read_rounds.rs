@@ -83,7 +83,8 @@ impl Node {
                     .and_then(|replica| replica.leading())
                     .is_some_and(|mut leading| leading.join_node_heartbeat(*node, member, sent_at))
             };
-            beats.open = std::mem::take(&mut beats.next).into_iter().filter(leads).collect();
+            beats.open.clear();
+            beats.open.extend(std::iter::from_fn(|| beats.next.pop_first()).filter(leads));
             (beats.send_time, beats.sent_at) = (sent_at, now.instant);
             if !beats.open.is_empty() {
                 send_to_peer(
@@ -148,7 +149,9 @@ impl Node {
                 .is_some_and(|mut leading| leading.on_read_round_ack(from, member, sent_at, &mut cx))
         });
         self.replicas = replicas;
-        self.touched.extend(groups.iter().map(|member| member.group));
+        self.touched.extend(groups.drain(..).map(|member| member.group));
+        // The next round reuses the memory.
+        self.heartbeats.outgoing.entry(from).and_modify(|given| given.reads.open = groups);
     }
 }
 

@@ -3,7 +3,11 @@
 use super::Node;
 use crate::time::Instant;
 use crate::types::{Ballot, GroupId, NodeId, WriteId};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The groups that one input affects. A short list needs no allocation.
+pub(super) type Groups = SmallVec<[GroupId; 16]>;
 
 /// The indexed properties of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -58,6 +62,13 @@ impl Index {
             self.changed.insert(group);
         }
     }
+}
+
+/// Returns the groups whose sort key in an ordered index is at most `last`, in order of their IDs.
+pub(super) fn groups_up_to<T: Ord>(set: &BTreeSet<(T, GroupId)>, last: T) -> Groups {
+    let mut groups: Groups = set.iter().take_while(|(key, _)| *key <= last).map(|(_, group)| *group).collect();
+    groups.sort_unstable();
+    groups
 }
 
 /// Changes a group's sort key in an ordered index.

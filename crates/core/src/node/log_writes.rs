@@ -1,13 +1,13 @@
 //! Tracks each of the node's write batches until it is fsynced, and then runs the actions that waited for that fsync.
 
+use super::index::groups_up_to;
 use super::{AfterSync, Node};
 use crate::durable::Write;
 use crate::effects::{ApplierTask, Effects, Reply};
 use crate::entry::DiskSpace;
 use crate::planted::{Bug, OrBug};
 use crate::time::Now;
-use crate::types::{GroupId, WriteId};
-use std::collections::BTreeSet;
+use crate::types::WriteId;
 
 impl Node {
     pub(super) fn on_synced(&mut self, now: Now, write: WriteId, effects: &mut Effects) {
@@ -38,9 +38,7 @@ impl Node {
                 AfterSync::Destroy(replica) => effects.tasks.push(ApplierTask::Destroy { replica }),
             }
         }
-        let waiting: BTreeSet<GroupId> =
-            self.index.unsynced.iter().take_while(|(first, _)| *first <= write).map(|(_, group)| *group).collect();
-        for group in waiting {
+        for group in groups_up_to(&self.index.unsynced, write) {
             self.with_replica(now, group, effects, |replica, cx| replica.on_synced(write, cx));
         }
     }

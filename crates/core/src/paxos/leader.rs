@@ -36,7 +36,7 @@ use crate::ops::coordinator::Operations;
 use crate::paxos::counting::Count;
 use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::paxos::membership::{MembershipChange, Structural};
-use crate::paxos::round::{Due, Rounds};
+use crate::paxos::round::{Due, Nodes, Rounds};
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState};
 use crate::time::Instant;
@@ -420,7 +420,7 @@ impl Leading<'_> {
         if cx.disk_stalled {
             return;
         }
-        let nodes: Vec<NodeId> = self.leader.peers.keys().copied().collect();
+        let nodes: Nodes = self.leader.peers.keys().copied().collect();
         let round = self.begin_round(Due { heartbeat: due, widens }, cx);
         let asks_few = self.leader.rounds.widens_at.is_some();
         for node in nodes {

@@ -17,7 +17,11 @@ use crate::planted::{self, Bug};
 use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::NodeId;
+use smallvec::SmallVec;
 use std::time::Duration;
+
+/// Some members of a group. A list of the usual size needs no allocation.
+pub(super) type Nodes = SmallVec<[NodeId; 8]>;
 
 /// Returns the timeout after which a round widens to all members.
 pub(crate) fn widen_timeout(config: &Config) -> Duration {
@@ -51,7 +55,7 @@ pub(super) struct Due {
 impl Leading<'_> {
     /// Starts a round if one is needed, and returns the members to contact. A round for reads first waits until the
     /// current round has ended or timed out.
-    pub(super) fn begin_round(&mut self, due: Due, cx: &Context<'_>) -> Option<Vec<NodeId>> {
+    pub(super) fn begin_round(&mut self, due: Due, cx: &Context<'_>) -> Option<Nodes> {
         let Rounds { wanted, wanted_by_reads, widens_at, .. } = self.leader.rounds;
         if !(wanted || wanted_by_reads || due.widens || widens_at.is_some()) {
             return None;
@@ -88,14 +92,14 @@ impl Leading<'_> {
     /// Returns the fastest voters that form a majority with the leader. Returns `None` if they might not be a quorum,
     /// for example while a configuration entry is undecided. Degraded voters count as the slowest, unless a voter has
     /// stopped replying.
-    fn fastest_majority(&self, cx: &Context<'_>) -> Option<Vec<NodeId>> {
+    fn fastest_majority(&self, cx: &Context<'_>) -> Option<Nodes> {
         let configuration = self.state.configuration.as_ref()?;
         let mut voters = self.leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
         let avoids = !cx.degraded.is_empty() && voters.all(|peer| peer.has_replied_recently(cx));
         let trip = |node: NodeId| {
             Some((avoids && cx.degraded.contains(&node), self.leader.peers.get(&node)?.round_trip, node))
         };
-        let mut others: Vec<_> = configuration.voters().filter_map(|member| trip(member.node)).collect();
+        let mut others: SmallVec<[_; 8]> = configuration.voters().filter_map(|member| trip(member.node)).collect();
         if self.leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
             return None;
         }

@@ -105,6 +105,8 @@ impl Cluster {
         let population = |site: &&Site| self.nodes.iter().filter(|node| node.peer.ip() == site.address).count();
         let site = self.sites.iter().min_by_key(population);
         let mut node = self.member("scatter-node", &format!("node-{}", self.nodes_created), site);
+        // The number of workers decides which threads serve a node's clients, so each cluster has both kinds.
+        node.set_env("TOKIO_WORKER_THREADS", if self.nodes_created.is_multiple_of(2) { "2" } else { "4" });
         if let Some(site) = site {
             node.set("node.zone", site.name);
         }

@@ -50,7 +50,7 @@ impl Worker {
         // The driver need not be woken if only the applied slot has advanced. It must be woken if data has moved
         // between groups.
         results.quiet &= done.moved.is_empty() && done.is_progress_only;
-        results.inputs.extend(done.inputs);
+        if results.inputs.is_empty() { results.inputs = done.inputs } else { results.inputs.extend(done.inputs) }
     }
 
     /// Publishes a new table of the local replicas for other threads.

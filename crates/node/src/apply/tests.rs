@@ -65,6 +65,7 @@ impl Fixture {
             crate::admission::Admission::new(1 << 20),
             Default::default(),
             Default::default(),
+            Default::default(),
         ));
         let mut worker =
             Worker::new(applier, store, serving, Inbox::new(), unbounded_channel().0, 1 << 40, WatchLimits::default())

@@ -79,7 +79,7 @@ impl DeferredApplies {
     /// Removes and returns all deferred entries.
     pub(super) fn take(&mut self) -> Vec<Apply> {
         self.bytes = 0;
-        std::mem::take(&mut self.held).into_values().collect()
+        std::iter::from_fn(|| Some(self.held.pop_first()?.1)).collect()
     }
 
     /// Returns the time at which the deferred entries are due, if there are any.

@@ -13,6 +13,16 @@ use scatter_wire::{Channel, Frame};
 /// each group, which would overflow the queue of a healthy peer.
 const MAX_UNFLUSHED_MESSAGES: usize = 1024;
 
+/// The capacity up to which the lists of effects are reused.
+const MAX_RECYCLED_ITEMS: usize = 1024;
+
+/// Lets the next iteration use the memory of the list `emptied`, unless `next` already has items.
+fn recycle<T>(emptied: Vec<T>, next: &mut Vec<T>) {
+    if next.is_empty() && emptied.capacity() <= MAX_RECYCLED_ITEMS {
+        *next = emptied;
+    }
+}
+
 impl Driver {
     /// Makes the core turn its buffered inputs into log entries and messages, and executes the resulting effects.
     pub(super) fn execute_effects(&mut self) {
@@ -29,7 +39,7 @@ impl Driver {
             self.publish_leadership();
             return self.dispatch_decided(Vec::new());
         }
-        let effects = std::mem::take(&mut self.effects);
+        let mut effects = std::mem::take(&mut self.effects);
         if let Some((group, level)) = effects.too_new {
             let why = format!("group {group} requires feature level {level}: run a newer version of this program");
             self.exit_reason = Some(ExitReason::Fatal(why));
@@ -54,13 +64,13 @@ impl Driver {
             });
         }
         self.attach_read_gates();
-        self.send(effects.messages);
+        self.send(effects.messages.drain(..));
         self.publish_leadership();
         self.dispatch_decided(effects.applies);
         for order in effects.tasks {
             self.push_job(Job::Instruction(order));
         }
-        for (request, reply) in effects.replies {
+        for (request, reply) in effects.replies.drain(..) {
             self.reply(request, reply);
         }
         for read in effects.log_reads {
@@ -72,11 +82,13 @@ impl Driver {
         if effects.discover_peers {
             self.dial_random_peer();
         }
+        recycle(effects.messages, &mut self.effects.messages);
+        recycle(effects.replies, &mut self.effects.replies);
     }
 
-    fn send(&mut self, messages: Vec<Outgoing>) {
+    fn send(&mut self, messages: std::vec::Drain<'_, Outgoing>) {
         let Some(transport) = &self.transport else { return };
-        if messages.is_empty() {
+        if messages.len() == 0 {
             return;
         }
         for (count, mut out) in (1_usize..).zip(messages) {
@@ -114,7 +126,8 @@ impl Driver {
         if applies.is_empty() {
             return;
         }
-        let mut waiters = Vec::new();
+        let requests = applies.iter().flat_map(|apply| &apply.waiting).map(|(_, requests)| requests.len());
+        let mut waiters = Vec::with_capacity(requests.sum());
         for apply in &applies {
             let requests = apply.waiting.iter().flat_map(|(_, requests)| requests);
             let waiting = requests.filter_map(|request| Some((*request, apply.group, self.take_waiter(*request)?)));

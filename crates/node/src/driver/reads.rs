@@ -9,42 +9,31 @@
 //!   | reads the store        |
 //! ```
 //!
-//! All reads of a group in one event loop iteration form a single request to the core. After confirmation, tasks in
-//! this process, such as HTTP workers, read the store themselves. For clients on the peer port, the driver reads cached
-//! values, up to [`MAX_ITERATION_BYTES`] per iteration.
+//! All reads of a group in one event loop iteration form a single request to the core. The driver reads no values.
+//! After confirmation, each HTTP request's task reads the store itself, and a [`Confirmation`] serves the clients on the
+//! peer port.
 //!
 //! Follower reads take the same path at a voting follower. The core then sends a ReadIndex request to the leader.
 
 use super::{Driver, PendingRequest};
-use crate::apply::{ApplyHandle, Job};
-use crate::events::{ReadAt, ReadGrant, Reader, Waiter, store_error_reply};
+use crate::events::{ReadAt, ReadGrant, Reader, Waiter};
 use crate::request_trace::Step;
-use crate::service::LocalRead;
-use crate::serving::{ReadDepth, ReadError, ReplicaView, ServingState};
-use crate::transport::Responder;
+use crate::serving::Confirmation;
 use scatter_core::Input;
 use scatter_core::config::ReadMode;
-use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
-use scatter_core::serving::ReplicaLookup;
 use scatter_core::types::GroupId;
 use scatter_wire::{ReadSource, Refusal, ReplyBody};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-/// The maximum number of bytes that the driver reads in one iteration. Reader threads serve the remaining reads.
-const MAX_ITERATION_BYTES: usize = 4 << 20;
-
-/// The fixed cost of a lookup, in bytes. This cost and the size of the value both count towards `MAX_ITERATION_BYTES`.
-const LOOKUP_BYTES: usize = 2 << 10;
+/// The maximum number of confirmed reads in one task. A larger batch is spread over the client threads.
+const MAX_READS_PER_TASK: usize = 128;
 
 /// The reads that are waiting for confirmation.
 #[derive(Default)]
 pub(super) struct PendingReads {
     /// The reads that arrived in this iteration.
     batches: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
-    /// The part of [`MAX_ITERATION_BYTES`] used in this iteration.
-    iteration_bytes: usize,
     /// The total number of waiting reads.
     pub(super) waiting: usize,
 }
@@ -62,8 +51,7 @@ impl Driver {
 
     /// Submits this iteration's reads to the core.
     pub(super) fn submit_reads(&mut self) {
-        self.readers.iteration_bytes = 0;
-        for ((group, at), readers) in std::mem::take(&mut self.readers.batches) {
+        while let Some(((group, at), readers)) = self.readers.batches.pop_first() {
             let reads = u32::try_from(readers.len()).unwrap_or(u32::MAX);
             let request = self.register_request(PendingRequest::Read(readers, group));
             self.step(match at {
@@ -85,38 +73,32 @@ impl Driver {
             ReadMode::Quorum => ReadSource::Member,
             ReadMode::Lease => ReadSource::MemberInLeaseMode,
         };
-        let (mut replica, mut gate, mut local_tasks) = (None, None, Vec::new());
+        let (mut clients, mut local_tasks, mut left) = (Vec::new(), Vec::new(), readers.len());
         for mut reader in readers {
             reader.record_step(Step::Decided);
             match reader {
                 Reader::Task(reader) => local_tasks.push(reader),
                 Reader::Scan(sender) => drop(sender.send(Ok(source))),
                 Reader::Client(key, waiter) => {
-                    let replica = replica.get_or_insert_with(|| self.serving.replica_for(&key, Some(group)));
-                    let Some(gate) = gate.get_or_insert_with(|| self.node.read_gate(group)).clone() else {
-                        waiter.answer(ReplyBody::refused(Refusal::NotOwner));
-                        continue;
-                    };
-                    match replica {
-                        Some(replica) => {
-                            let permit = Permit { replica: replica.clone(), gate, source };
-                            self.serve_read(permit, key, waiter);
-                        }
-                        None => self.apply.push(Job::Read(group, gate, key, waiter)),
+                    if clients.is_empty() {
+                        clients.reserve_exact(left.min(MAX_READS_PER_TASK));
                     }
+                    clients.push((key, waiter));
                 }
+            }
+            left -= 1;
+            if clients.len() == MAX_READS_PER_TASK || left == 0 && !clients.is_empty() {
+                self.serve_clients(group, source, std::mem::take(&mut clients));
             }
         }
         ReadGrant::send_to_all(local_tasks);
     }
 
-    fn serve_read(&mut self, permit: Permit, key: Key, waiter: Waiter) {
-        let Self { serving, apply, readers, .. } = self;
-        if readers.iteration_bytes < MAX_ITERATION_BYTES {
-            readers.iteration_bytes += LOOKUP_BYTES + permit.read(serving, apply, ReadDepth::Memory, key, waiter);
-        } else {
-            serving.read_later(waiter, permit.deferred(serving, apply, ReadDepth::Memory, key));
-        }
+    fn serve_clients(&self, group: GroupId, source: ReadSource, reads: Vec<(Key, Waiter)>) {
+        let Some(gate) = self.node.read_gate(group) else {
+            return reads.into_iter().for_each(|(_, waiter)| waiter.answer(ReplyBody::refused(Refusal::NotOwner)));
+        };
+        Confirmation { serving: self.serving.clone(), apply: self.apply.clone(), group, gate, source }.serve(reads);
     }
 
     /// Rejects a batch of reads.
@@ -125,71 +107,5 @@ impl Driver {
         for reader in readers {
             reader.reject(|| why(self));
         }
-    }
-}
-
-/// The core's permission to read at one replica.
-struct Permit {
-    replica: Arc<ReplicaView>,
-    /// The read gate of the replica that confirmed the read. A replica that is removed and re-added gets a new gate.
-    gate: Arc<ReadGate>,
-    source: ReadSource,
-}
-
-impl Permit {
-    /// Reads a key and replies. A read that would block on the disk is passed to a reader thread. If the replica's data
-    /// is being moved, or a transaction has locked the key, the read is passed to the apply thread. Returns the number
-    /// of bytes read.
-    fn read(
-        self,
-        serving: &Arc<ServingState>,
-        apply: &ApplyHandle,
-        depth: ReadDepth,
-        key: Key,
-        mut waiter: Waiter,
-    ) -> usize {
-        match serving.read_confirmed(&self.replica, &key, depth) {
-            Ok(found) => {
-                let bytes = found.0.as_ref().map_or(0, |found| found.value.len());
-                if waiter.try_reserve(bytes) {
-                    serving.on_read(&self.replica, &key, self.source);
-                    waiter.answer(LocalRead::confirmed(self.replica, found, self.source).into_reply());
-                } else {
-                    serving.read_after_reserving(bytes, waiter, self.deferred(serving, apply, ReadDepth::Memory, key));
-                }
-                return bytes;
-            }
-            Err(ReadError::Failed(error)) => waiter.answer(store_error_reply(&error)),
-            Err(ReadError::NotPermitted) => {
-                // Release the space reserved in the connection's flow control window. The apply thread may take a long
-                // time, and other reads can use the space meanwhile.
-                waiter.responder().into_iter().for_each(Responder::release);
-                apply.push(Job::Read(self.replica.group, self.gate, key, waiter));
-            }
-            Err(ReadError::NotInMemory) => {
-                serving.read_later(waiter, self.deferred(serving, apply, ReadDepth::Disk, key))
-            }
-        }
-        0
-    }
-
-    /// Returns a closure that runs [`Self::read`] on another thread.
-    fn deferred(
-        self,
-        serving: &Arc<ServingState>,
-        apply: &ApplyHandle,
-        depth: ReadDepth,
-        key: Key,
-    ) -> impl FnOnce(Waiter) + use<> {
-        let (serving, apply) = (serving.clone(), apply.clone());
-        move |waiter| _ = self.refreshed(&serving, &key).read(&serving, &apply, depth, key, waiter)
-    }
-
-    /// Returns this permit with the most recently published `ReplicaView` of its replica. The old view can be outdated
-    /// even if this group is unchanged, because a change to any group replaces the views of all groups.
-    fn refreshed(self, serving: &ServingState, key: &Key) -> Self {
-        let current =
-            serving.replica_for(key, Some(self.replica.group)).filter(|replica| Arc::ptr_eq(&replica.gate, &self.gate));
-        Self { replica: current.unwrap_or(self.replica), ..self }
     }
 }

@@ -212,7 +212,7 @@ impl NodeService {
     }
 
     /// Handles a read request. With `ReadDepth::Memory`, a read that needs disk I/O moves to a reader thread, because
-    /// this method often runs on the consensus thread, which must not block.
+    /// the client threads must not block.
     fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: ReadDepth, mut waiter: Waiter) {
         let Some(replica) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
         let again = |key, depth| {
@@ -229,7 +229,7 @@ impl NodeService {
                 // Release the space reserved in the connection's flow control window. The ReadIndex round may take a
                 // long time, and other reads can use the space meanwhile.
                 waiter.responder().into_iter().for_each(Responder::release);
-                self.inbox.push(Event::Read { group: replica.group, at, reader: Reader::Client(key, waiter) });
+                self.send(Event::Read { group: replica.group, at, reader: Reader::Client(key, waiter) }, false);
             }
             Err(ReadError::NotInMemory) => self.serving.read_later(waiter, again(key, ReadDepth::Disk)),
             Err(ReadError::Failed(error)) => waiter.answer(store_error_reply(&error)),

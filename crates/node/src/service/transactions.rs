@@ -1,4 +1,4 @@
-//! Serves the requests of the transaction protocol: proposes commands, and evaluates reads off the consensus thread.
+//! Serves the requests of the transaction protocol: proposes commands, and evaluates reads off the client threads.
 
 use super::NodeService;
 use super::session_guard::{take_restricted, with_creator};

@@ -1,5 +1,4 @@
-//! Moves reads off the consensus thread when they must wait for the disk, or for space in the connection's flow control
-//! window.
+//! Defers the reads that must wait for the disk, or for space in the connection's flow control window.
 
 use super::ServingState;
 use crate::events::Waiter;

@@ -559,7 +559,6 @@ impl Drop for IngestionGuard {
 }
 
 /// An atomic batch of changes.
-#[derive(Default)]
 pub struct RocksBatch {
     changes: WriteBatch,
     written: WriteSet,
@@ -569,6 +568,21 @@ pub struct RocksBatch {
     put_ranges: Vec<std::ops::Range<usize>>,
     /// The ranges that the batch drops permanently.
     dropped: Vec<StoreSpan>,
+}
+
+impl Default for RocksBatch {
+    /// Reserves memory for a typical batch: a few small values, and the records of their group.
+    fn default() -> Self {
+        const KEYS: usize = 16;
+        Self {
+            changes: WriteBatch::with_capacity_bytes(KEYS * 256),
+            written: WriteSet { keys: Vec::with_capacity(KEYS), ranges: false },
+            indexed: Vec::with_capacity(KEYS),
+            put_keys: Vec::with_capacity(KEYS * 64),
+            put_ranges: Vec::with_capacity(KEYS),
+            dropped: Vec::new(),
+        }
+    }
 }
 
 impl Batch for RocksBatch {

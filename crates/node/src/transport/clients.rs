@@ -1,14 +1,17 @@
 //! Serves client connections on the peer port.
 //!
-//! Each connection has one task, which runs in [time slices](super::time_slices). Immediate replies share one socket
+//! Each connection has one task, which runs in [time slices](crate::time_slices). Immediate replies share one socket
 //! write, and later replies are batched as far as scheduling allows. The node stops reading from a client that does not
 //! read its replies.
 
-use super::Inner;
+use super::intake::Intake;
 use super::responder::{Client, IncomingRequest};
-use super::time_slices::Turn;
+use super::{TransportConfig, TransportMetrics};
+use crate::time_slices::Turn;
 use futures::FutureExt as _;
 use scatter_auth::Caller;
+use scatter_core::types::Version;
+use scatter_service::http::BusiestUsers;
 use scatter_tls::Stream;
 use scatter_wire::connection::{HEARTBEAT_ID, heartbeat};
 use scatter_wire::frame::decode_batch;
@@ -17,51 +20,97 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// The maximum number of requests that a connection serves before it checks again whether its time slice on the
-/// consensus thread is used up.
+/// The maximum number of requests that a connection serves before it checks again whether its time slice is used up.
 const MAX_DISPATCH_BATCH: usize = 32;
 
-/// Serves client requests. It is called on the transport's thread and must not block, but may answer from any thread.
-pub trait ClientService {
+/// Serves client requests. It is called on the client threads and must not block, but may answer from any thread.
+pub trait ClientService: Send + Sync {
     /// Handles a batch of requests from one connection.
     fn serve(&self, batch: Vec<IncomingRequest>);
 }
 
-/// Serves a connection until it ends.
-pub(super) async fn serve(
-    inner: &Inner,
-    stream: Stream,
-    buffer: FrameBuffer,
+/// The state shared by all client connections.
+pub(super) struct Clients {
+    pub(super) config: TransportConfig,
+    service: Arc<dyn ClientService>,
+    pub(super) metrics: Arc<TransportMetrics>,
+    pub(super) busiest: Arc<BusiestUsers>,
+    pub(super) intake: Intake,
+    /// The revision that heartbeats tell the clients.
+    pub(super) revision: watch::Sender<Version>,
+}
+
+impl Clients {
+    pub(super) fn new(
+        config: TransportConfig,
+        service: Arc<dyn ClientService>,
+        metrics: Arc<TransportMetrics>,
+    ) -> Self {
+        let (busiest, intake, revision) = (Arc::default(), Intake::default(), watch::Sender::new(Version(0)));
+        Self { config, service, metrics, busiest, intake, revision }
+    }
+
+    /// Counts a connection as open, until the result is dropped.
+    pub(super) fn open(self: &Arc<Self>, version: u16) -> OpenClient {
+        self.metrics.clients_connected.add(1);
+        OpenClient { client: Arc::new(Client::new(self, version)), clients: self.clone(), version }
+    }
+}
+
+/// An open connection. Dropping it closes the `Client`, which holds the connection's unsent replies.
+pub(super) struct OpenClient {
+    client: Arc<Client>,
+    clients: Arc<Clients>,
     version: u16,
-    from: IpAddr,
-) -> io::Result<()> {
-    let client = &Arc::new(Client::new(inner, version));
-    let _open = OpenGuard::new(client, inner);
-    let caller = inner.config.guard.auth().peer(stream.peer(), Some(from));
-    let (decoded, received_at) = (VecDeque::new(), Instant::now());
-    let (behind, writing, held_until) = (&Notify::new(), None, None);
-    let mut connection =
-        ClientConnection { inner, client, behind, stream, caller, buffer, decoded, received_at, writing, held_until };
-    tokio::select! {
-        biased;
-        result = send_heartbeats(inner, client, behind), if version >= scatter_wire::path::SINCE => result,
-        result = connection.run() => result,
+}
+
+impl OpenClient {
+    /// Serves the connection until it ends.
+    pub(super) async fn serve(self, stream: Stream, buffer: FrameBuffer, from: IpAddr) -> io::Result<()> {
+        let (clients, client) = (&*self.clients, &self.client);
+        let caller = clients.config.guard.auth().peer(stream.peer(), Some(from));
+        let (decoded, received_at) = (VecDeque::new(), Instant::now());
+        let (behind, writing, held_until) = (&Notify::new(), None, None);
+        let mut connection = ClientConnection {
+            clients,
+            client,
+            behind,
+            stream,
+            caller,
+            buffer,
+            decoded,
+            received_at,
+            writing,
+            held_until,
+        };
+        tokio::select! {
+            biased;
+            result = send_heartbeats(clients, client, behind), if self.version >= scatter_wire::path::SINCE => result,
+            result = connection.run() => result,
+        }
+    }
+}
+
+impl Drop for OpenClient {
+    fn drop(&mut self) {
+        self.client.close();
+        self.clients.metrics.clients_connected.subtract(1);
     }
 }
 
 /// Sends a heartbeat for each announced revision, and shortly after each notification of `behind`.
-async fn send_heartbeats(inner: &Inner, client: &Client, behind: &Notify) -> io::Result<()> {
-    let mut revision = inner.revision.subscribe();
+async fn send_heartbeats(clients: &Clients, client: &Client, behind: &Notify) -> io::Result<()> {
+    let mut revision = clients.revision.subscribe();
     if revision.borrow().0 > 0 {
         revision.mark_changed();
     }
     loop {
         let delay = async {
             behind.notified().await;
-            tokio::time::sleep(inner.config.dead_after / super::acks::INTERVALS).await;
+            tokio::time::sleep(clients.config.dead_after / super::acks::INTERVALS).await;
         };
         tokio::select! {
             biased;
@@ -72,29 +121,8 @@ async fn send_heartbeats(inner: &Inner, client: &Client, behind: &Notify) -> io:
     }
 }
 
-/// Counts a client connection as open in the metrics. Dropping the guard decrements the gauge and closes the `Client`,
-/// which holds the connection's unsent replies.
-struct OpenGuard<'a> {
-    client: &'a Client,
-    inner: &'a Inner,
-}
-
-impl<'a> OpenGuard<'a> {
-    fn new(client: &'a Client, inner: &'a Inner) -> Self {
-        inner.metrics.clients_connected.add(1);
-        Self { client, inner }
-    }
-}
-
-impl Drop for OpenGuard<'_> {
-    fn drop(&mut self) {
-        self.client.close();
-        self.inner.metrics.clients_connected.subtract(1);
-    }
-}
-
 struct ClientConnection<'a> {
-    inner: &'a Inner,
+    clients: &'a Clients,
     client: &'a Arc<Client>,
     /// Notified while a ping from the client would have to wait behind other requests.
     behind: &'a Notify,
@@ -113,10 +141,11 @@ struct ClientConnection<'a> {
 
 impl ClientConnection<'_> {
     async fn run(&mut self) -> io::Result<()> {
-        let stall_timeout = self.inner.config.stall_timeout;
+        let stall_timeout = self.clients.config.stall_timeout;
         let mut stalled_at = Instant::now() + stall_timeout;
+        let time_slices = self.clients.config.client_threads.time_slices();
         loop {
-            let turn = self.inner.time_slices.next().await;
+            let turn = time_slices.next().await;
             if self.held_until.take_if(|until| *until <= Instant::now()).is_some() {
                 self.receive_rest(&turn)?;
             } else if self.held_until.is_none() {
@@ -127,9 +156,9 @@ impl ClientConnection<'_> {
             }
             drop(turn);
             let left = self.unsent_bytes();
-            let may_read = self.client.may_read(left, &self.inner.config);
+            let may_read = self.client.may_read(left, &self.clients.config);
             if !may_read {
-                self.inner.metrics.client_pauses.add(1);
+                self.clients.metrics.client_pauses.add(1);
                 self.behind.notify_one();
             } else if self.held_until.is_none() && (self.buffer.has_frame() || !self.decoded.is_empty()) {
                 // Buffered requests remain. Continue without waiting, because no socket event would wake the task for
@@ -151,7 +180,7 @@ impl ClientConnection<'_> {
                     }
                     self.received(read);
                     if self.buffer.has_frame() {
-                        self.held_until = self.inner.intake.hold_until(Instant::now);
+                        self.held_until = self.clients.intake.hold_until(Instant::now);
                     }
                 }
                 writable = self.stream.socket().writable(), if left > 0 => writable?,
@@ -168,14 +197,14 @@ impl ClientConnection<'_> {
         if !self.buffer.has_frame() {
             self.behind.notify_one();
         }
-        self.inner.metrics.client_bytes_received.add(bytes);
+        self.clients.metrics.client_bytes_received.add(bytes);
     }
 
     /// Reads and dispatches the requests that arrived during the batching delay.
     fn receive_rest(&mut self, turn: &Turn<'_>) -> io::Result<()> {
         loop {
             self.dispatch(turn)?;
-            if turn.is_over() || !self.client.may_read(self.unsent_bytes(), &self.inner.config) {
+            if turn.is_over() || !self.client.may_read(self.unsent_bytes(), &self.clients.config) {
                 break;
             }
             match self.stream.receive(self.buffer.space()).now_or_never().transpose()? {
@@ -195,7 +224,7 @@ impl ClientConnection<'_> {
     /// Passes complete requests to the service, up to the connection's in-flight limit.
     fn dispatch(&mut self, turn: &Turn<'_>) -> io::Result<()> {
         let left = self.unsent_bytes();
-        while self.client.may_read(left, &self.inner.config) {
+        while self.client.may_read(left, &self.clients.config) {
             if self.decoded.is_empty() {
                 let Some(frame) = self.buffer.next_frame()? else { break };
                 self.decoded = decode_batch(frame)?.into();
@@ -204,9 +233,9 @@ impl ClientConnection<'_> {
                 0..=MAX_DISPATCH_BATCH => std::mem::take(&mut self.decoded).into(),
                 _ => self.decoded.drain(..MAX_DISPATCH_BATCH).collect(),
             };
-            self.inner.metrics.client_requests.add(requests.len());
+            self.clients.metrics.client_requests.add(requests.len());
             self.caller = self.caller.refreshed();
-            self.inner.service.serve(self.client.admit(requests, self.received_at.into_std(), &self.caller));
+            self.clients.service.serve(self.client.admit(requests, self.received_at.into_std(), &self.caller));
             if turn.is_over() {
                 break;
             }
@@ -232,8 +261,8 @@ impl ClientConnection<'_> {
             match written {
                 Ok(written) => {
                     progress = true;
-                    self.inner.metrics.client_writes.add(1);
-                    self.inner.metrics.client_bytes_sent.add(written);
+                    self.clients.metrics.client_writes.add(1);
+                    self.clients.metrics.client_bytes_sent.add(written);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(progress),
                 Err(error) => return Err(error),

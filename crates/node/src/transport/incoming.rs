@@ -2,7 +2,7 @@
 
 use super::acks::Acks;
 use super::relay::Relay;
-use super::{Inner, Link, busy, check_target, clients, is_routine, listen, scaled};
+use super::{Inner, Link, busy, check_target, is_routine, listen, scaled};
 use bytes::Bytes;
 use scatter_auth::Permission;
 use scatter_core::codec::Decode as _;
@@ -82,7 +82,7 @@ async fn connection(
     handshakes.borrow_mut().remove(&number);
     match result {
         Ok(Ok(Some((stream, _, Some(relay))))) => {
-            if let Err(error) = relay.serve(stream).await {
+            if let Err(error) = inner.serve_client(stream, |stream| relay.serve(stream)).await {
                 tracing::debug!(%from, %error, "a relayed connection ended");
             }
         }
@@ -105,7 +105,7 @@ async fn accept_handshake(
     inner: &Inner,
     socket: TcpStream,
     from: SocketAddr,
-) -> Result<Option<(Stream, IncomingHandshake, Option<Relay<'_>>)>, HandshakeError> {
+) -> Result<Option<(Stream, IncomingHandshake, Option<Relay>)>, HandshakeError> {
     socket::configure(&socket, inner.config.dead_after)?;
     let guard = &inner.config.guard;
     let mut stream = guard.tls().accept(Port::Peer, socket).await.inspect_err(|error| {
@@ -226,7 +226,10 @@ async fn established(
             record_address(inner, &hello, from);
             Ok(())
         }
-        Hello::Client { .. } => clients::serve(inner, stream, buffer, introduced.version, from.ip()).await,
+        Hello::Client { .. } => {
+            let open = inner.clients.open(introduced.version);
+            inner.serve_client(stream, move |stream| open.serve(stream, buffer, from.ip())).await
+        }
     };
     if let Err(error) = result {
         if error.kind() == io::ErrorKind::InvalidData {

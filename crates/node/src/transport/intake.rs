@@ -5,7 +5,7 @@
 //! groups, requests arrive one by one and the fixed cost can use most of the CPU. A busy node therefore dispatches the
 //! requests of all client connections together, once per interval. Replies and peer messages are never delayed.
 
-use std::cell::Cell;
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ const LONGEST_AT_PERMILLE: u32 = 1000;
 /// divided by the number of cores, so that the fixed cost of batches takes the same share of the CPU on every node.
 const LINGERS_PER_CORE: u32 = 4;
 
-/// The CPU limit counts up to this value. All requests on the peer port pass through one thread, so further cores do
+/// The CPU limit counts up to this value. All batches pass through the event loop, so further cores do
 /// not help with the fixed cost of batches.
 const MAX_USABLE_MILLICORES: u32 = 2000;
 
@@ -70,35 +70,40 @@ impl Pressure {
 
 /// The schedule on which client connections dispatch their requests.
 #[derive(Debug, Default)]
-pub(super) struct Intake {
-    interval: Cell<Duration>,
+pub(super) struct Intake(Mutex<Schedule>);
+
+#[derive(Debug, Default)]
+struct Schedule {
+    interval: Duration,
     /// The time of the next dispatch, or of the last one if none is scheduled.
-    tick: Cell<Option<Instant>>,
+    tick: Option<Instant>,
 }
 
 impl Intake {
     /// Moves the batching interval towards the length that suits the load in `pressure`. `linger` is the setting
     /// `consensus.batch_linger_us`; zero turns batching off.
     pub(super) fn adapt(&self, pressure: Pressure, linger: Duration) {
-        let (current, wanted) = (self.interval.get(), pressure.interval(linger));
+        let mut schedule = self.0.lock();
+        let (current, wanted) = (schedule.interval, pressure.interval(linger));
         // Changing the batching interval changes the CPU use, which in turn determines the wanted interval. Move only
         // halfway to the wanted interval, so that this feedback does not oscillate.
         let is_off = pressure.peak_requests < MIN_OPEN_REQUESTS || linger.is_zero();
         let is_damped = !is_off && current.abs_diff(wanted) > MIN_INTERVAL;
-        self.interval.set(if is_damped { (current + wanted) / 2 } else { wanted });
+        schedule.interval = if is_damped { (current + wanted) / 2 } else { wanted };
     }
 
     /// Returns the time at which to dispatch a request that arrives now, or `None` to dispatch it immediately.
     pub(super) fn hold_until(&self, now: impl FnOnce() -> Instant) -> Option<Instant> {
-        let interval = self.interval.get();
+        let mut schedule = self.0.lock();
+        let interval = schedule.interval;
         if interval < MIN_INTERVAL {
             return None;
         }
         let now = now();
         // If no request has arrived for a whole batching interval, this request is dispatched immediately.
-        let ticks = self.tick.get().into_iter().flat_map(|tick| [tick, tick + interval]);
+        let ticks = schedule.tick.into_iter().flat_map(|tick| [tick, tick + interval]);
         let next = ticks.filter(|tick| now < *tick).min();
-        self.tick.set(next.or(Some(now)));
+        schedule.tick = next.or(Some(now));
         next
     }
 }

@@ -1,8 +1,8 @@
 //! The peer port: connections between nodes, and from native clients to this node.
 //!
-//! The transport runs as tasks on the consensus thread, so peer messages cross no thread boundary. Only bulk
-//! connections are read and written on a separate thread. [`Transport::start`] must be called inside a
-//! [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
+//! The transport runs as tasks on the consensus thread, so peer messages cross no thread boundary. After their
+//! handshakes, bulk connections move to a separate thread, and clients to the [`ClientThreads`]. [`Transport::start`]
+//! must be called inside a [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
 //!
 //! Two nodes share up to six one-way connections: each node opens one per [`Channel`] when it first sends on that
 //! channel. Each direction therefore detects a peer's restart independently, and no heartbeat is queued behind a
@@ -28,7 +28,6 @@ mod referral;
 mod relay;
 mod responder;
 mod sources;
-mod time_slices;
 mod traffic;
 
 pub use clients::ClientService;
@@ -41,17 +40,17 @@ pub use permissions::PeerPortRequest;
 pub use queue::QueueLimits;
 pub use responder::{IncomingRequest, Responder};
 
+use crate::client_threads::ClientThreads;
 use acks::Acks;
 use bulk_io::BulkThread;
 use bytes::Bytes;
-use intake::Intake;
+use clients::Clients;
 use link::Link;
 use log_limiter::LogLimiter;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use scatter_core::message::HelloError;
 use scatter_core::types::{NodeId, Version};
-use scatter_service::http::BusiestUsers;
 use scatter_tls::Stream;
 use scatter_wire::handshake::{self, Established, HandshakeError};
 use scatter_wire::socket::RoundTrip;
@@ -67,9 +66,9 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use time_slices::TimeSlices;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The maximum number of addresses of nodes to which this node sends nothing. Most such nodes have left the cluster. A
 /// new address replaces the oldest of these, which gossip or a handshake can supply again.
@@ -89,6 +88,8 @@ pub struct TransportConfig {
     pub handshake_timeout: Duration,
     /// Resolves host names and opens outgoing connections.
     pub dialler: Dialler,
+    /// The threads that serve client connections.
+    pub client_threads: ClientThreads,
     /// Performs incoming TLS handshakes and authorizes clients.
     pub guard: scatter_service::SecurityContext,
     /// The minimum timeout for each step of connecting to one address of a peer.
@@ -131,6 +132,7 @@ impl Default for TransportConfig {
             frame_limit: DEFAULT_FRAME_LIMIT,
             handshake_timeout: Duration::from_secs(3),
             dialler: Dialler::default(),
+            client_threads: ClientThreads::default(),
             guard: scatter_service::SecurityContext::default(),
             connect_timeout: Duration::from_secs(1),
             dead_after: Duration::from_secs(5),
@@ -175,15 +177,10 @@ struct Inner {
     config: TransportConfig,
     gatekeeper: Rc<dyn Gatekeeper>,
     sink: Rc<dyn PeerSink>,
-    service: Rc<dyn ClientService>,
+    clients: Arc<Clients>,
     metrics: Arc<TransportMetrics>,
     bulk_io: BulkThread,
-    busiest: Arc<BusiestUsers>,
-    intake: Intake,
-    time_slices: TimeSlices,
-    relays: Semaphore,
-    /// The revision that heartbeats tell the clients.
-    revision: watch::Sender<Version>,
+    relays: Arc<Semaphore>,
     /// The address of each node, and the time when it was last set.
     addresses: RefCell<HashMap<NodeId, (String, Instant)>>,
     sources: RefCell<Sources>,
@@ -219,24 +216,20 @@ impl Transport {
         config: TransportConfig,
         gatekeeper: Rc<dyn Gatekeeper>,
         sink: Rc<dyn PeerSink>,
-        service: Rc<dyn ClientService>,
+        service: Arc<dyn ClientService>,
     ) -> io::Result<Self> {
         let listeners = listen::listen(&config.listen)?;
         let local_address = listeners.first().ok_or(io::ErrorKind::AddrNotAvailable)?.local_addr()?;
         let metrics = Arc::<TransportMetrics>::default();
         let bulk_io = BulkThread::start(Arc::clone(&metrics), config.stall_timeout)?;
         let inner = Rc::new(Inner {
+            clients: Arc::new(Clients::new(config.clone(), service, Arc::clone(&metrics))),
             config,
             gatekeeper,
             sink,
-            service,
             metrics,
             bulk_io,
-            busiest: Arc::default(),
-            intake: Intake::default(),
-            time_slices: TimeSlices::default(),
-            relays: Semaphore::new(relay::MAX_RELAYS),
-            revision: watch::Sender::new(Version(0)),
+            relays: Arc::new(Semaphore::new(relay::MAX_RELAYS)),
             addresses: RefCell::default(),
             sources: RefCell::default(),
             links: RefCell::default(),
@@ -265,19 +258,19 @@ impl Transport {
 
     /// Adapts the batching of client requests to the node's load. Call this about once per second.
     pub fn adapt_intake(&self, pressure: Pressure, linger: Duration) {
-        self.inner.intake.adapt(pressure, linger);
+        self.inner.clients.intake.adapt(pressure, linger);
     }
 
     /// Tells all clients a recent revision, so that a group can deduplicate the next write of an idle client.
     pub fn announce_revision(&self, revision: Version) {
-        if revision.0.saturating_sub(self.inner.revision.borrow().0) >= REVISION_STEP_MICROS {
-            self.inner.revision.send_replace(revision);
+        if revision.0.saturating_sub(self.inner.clients.revision.borrow().0) >= REVISION_STEP_MICROS {
+            self.inner.clients.revision.send_replace(revision);
         }
     }
 
     /// Logs the busiest clients while their requests are refused. Call this about once per second.
     pub fn report_busiest(&self) {
-        self.inner.busiest.report("peer");
+        self.inner.clients.busiest.report("peer");
     }
 
     /// Sets a node's address. Open connections to the node are kept. A channel that is waiting to reconnect tries the
@@ -292,7 +285,7 @@ impl Transport {
         // is still open on another channel does not prove that the address is valid.
         let has_failed =
             |channel| self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.has_failed());
-        if Channel::ALL.into_iter().any(has_failed) || self.address(node).is_none() {
+        if Channel::ALL.into_iter().any(has_failed) || !self.inner.addresses.borrow().contains_key(&node) {
             self.set_address(node, address);
         }
     }
@@ -419,6 +412,16 @@ impl Transport {
 }
 
 impl Inner {
+    /// Moves a connection to the client threads, and serves it there. Dropping the future closes the connection.
+    async fn serve_client<F>(&self, stream: Stream, serve: impl FnOnce(Stream) -> F + Send + 'static) -> io::Result<()>
+    where
+        F: Future<Output = io::Result<()>> + Send,
+    {
+        let detached = stream.detach()?;
+        let task = self.config.client_threads.spawn(async move { serve(detached.attach()?).await });
+        AbortOnDropHandle::new(task).await?
+    }
+
     fn acks(&self, channel: Channel, version: u16) -> Acks {
         // The bulk thread has a low priority, so a busy node is slower to acknowledge its frames.
         Acks::new(version, self.config.dead_after * if channel == Channel::Bulk { 2 } else { 1 })

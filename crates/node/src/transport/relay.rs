@@ -11,34 +11,35 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::SemaphorePermit;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// The maximum number of connections that a node relays.
 pub(super) const MAX_RELAYS: usize = 256;
 
 /// An accepted request to relay a connection.
-pub(super) struct Relay<'a> {
-    inner: &'a Inner,
+pub(super) struct Relay {
     to: SocketAddr,
     connect_timeout: Duration,
-    _permit: SemaphorePermit<'a>,
+    dead_after: Duration,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl<'a> Relay<'a> {
+impl Relay {
     /// Accepts a request if this node is connected to `node`. A client can therefore reach only verified peer ports.
-    pub(super) fn accept(inner: &'a Inner, node: NodeId) -> Result<Self, Refused> {
+    pub(super) fn accept(inner: &Inner, node: NodeId) -> Result<Self, Refused> {
         let link = inner.links.borrow().get(&(node, Channel::Control)).cloned();
         let unknown = || Refused::new(RefusedReason::OtherNode, format!("this node is not connected to node {node}"));
         let to = link.as_ref().and_then(|link| link.remote_address()).ok_or_else(unknown)?;
         let connect_timeout = super::scaled(inner.config.connect_timeout, link.and_then(|link| link.round_trip()));
-        Ok(Self { inner, to, connect_timeout, _permit: inner.relays.try_acquire().map_err(|_| busy(MAX_RELAYS))? })
+        let permit = inner.relays.clone().try_acquire_owned().map_err(|_| busy(MAX_RELAYS))?;
+        Ok(Self { to, connect_timeout, dead_after: inner.config.dead_after, _permit: permit })
     }
 
     /// Copies bytes until either side closes its connection.
     pub(super) async fn serve(self, client: Stream) -> io::Result<()> {
-        let (mut client, config) = (client.into_socket(), &self.inner.config);
+        let mut client = client.into_socket();
         let mut peer = tokio::time::timeout(self.connect_timeout, TcpStream::connect(self.to)).await??;
-        socket::configure(&peer, config.dead_after)?;
+        socket::configure(&peer, self.dead_after)?;
         let ((mut from_client, mut to_client), (mut from_peer, mut to_peer)) = (client.split(), peer.split());
         tokio::select! {
             copied = tokio::io::copy(&mut from_client, &mut to_peer) => copied.map(drop),

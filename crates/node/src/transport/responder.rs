@@ -4,8 +4,9 @@
 //! flow control *window* therefore limits the total size of the unsent values. If the window is full, a read releases
 //! its value from memory and waits until earlier values have been sent. Small replies bypass the window.
 
+use super::clients::Clients;
 use super::permissions::limit_purpose;
-use super::{Inner, PeerPortRequest, TransportConfig, TransportMetrics};
+use super::{PeerPortRequest, TransportConfig, TransportMetrics};
 use crate::admission::Origin;
 use crate::events::plain_lock_wait;
 use crate::service::{poll_weight, read_bytes};
@@ -215,7 +216,7 @@ struct State {
 }
 
 impl Client {
-    pub(super) fn new(Inner { config, metrics, busiest, .. }: &Inner, version: u16) -> Self {
+    pub(super) fn new(Clients { config, metrics, busiest, .. }: &Clients, version: u16) -> Self {
         Self {
             state: Mutex::new(State {
                 replies: ReplyQueue::new(config.frame_limit),

@@ -10,6 +10,7 @@ use scatter_core::ring::Key;
 use scatter_core::scan::Scan;
 use scatter_core::wait::{Ask, Until};
 use scatter_core::watch::{Poll, Query};
+use scatter_node::client_threads::ClientThreads;
 use scatter_node::transport::{Pressure, TransportConfig};
 use scatter_wire::frame::{PREAMBLE_BYTES, Versions, decode_batch};
 use scatter_wire::handshake::{self, HandshakeError};
@@ -20,6 +21,19 @@ use scatter_wire::{
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+
+/// Runs a test with clients on the event loop, and again with clients on worker threads.
+fn on_all_client_threads(test: impl AsyncFn(TransportConfig)) {
+    let workers = workers();
+    for client_threads in [ClientThreads::default(), ClientThreads::choose(workers.handle().clone())] {
+        local(test(TransportConfig { client_threads, ..config() }));
+    }
+}
+
+fn workers() -> Runtime {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().expect("a runtime")
+}
 
 fn write(text: impl Into<String>) -> ClientBody {
     ClientBody::Write { command: Bytes::from(text.into()) }
@@ -31,8 +45,8 @@ fn answered(text: impl Into<String>) -> Result<ReplyBody, CallError> {
 
 #[test]
 fn thousands_of_requests_share_a_connection() {
-    local(async {
-        let node = Node::start(ALICE, config());
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, config);
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let calls = (0..5000).map(|number| {
             let connection = &connection;
@@ -53,8 +67,8 @@ fn thousands_of_requests_share_a_connection() {
 
 #[test]
 fn replies_come_from_any_thread() {
-    local(async {
-        let node = Node::start(ALICE, config());
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, config);
         node.service.hold();
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let calls: Vec<_> =
@@ -72,8 +86,8 @@ fn replies_come_from_any_thread() {
 
 #[test]
 fn dropped_responder_replies_unknown() {
-    local(async {
-        let node = Node::start(ALICE, config());
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, config);
         node.service.hold();
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let call = connection.call(write("lost"), 1000, 0).expect("sent");
@@ -93,8 +107,8 @@ fn dropped_responder_replies_unknown() {
 
 #[test]
 fn exempt_request_does_not_block_its_connection() {
-    local(async {
-        let node = Node::start(ALICE, TransportConfig { max_client_requests: 1, ..config() });
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 1, ..config });
         node.service.hold();
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let waiting = connection.call(write("waits"), 1000, 0).expect("sent");
@@ -110,8 +124,8 @@ fn exempt_request_does_not_block_its_connection() {
 
 #[test]
 fn in_flight_requests_per_client_are_bounded() {
-    local(async {
-        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config });
         node.service.hold();
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let mut calls = Vec::new();
@@ -136,9 +150,9 @@ fn in_flight_requests_per_client_are_bounded() {
 
 #[test]
 fn requests_of_a_full_gateway_do_not_wait_in_the_socket() {
-    local(async {
+    on_all_client_threads(async |config| {
         let (node, count) =
-            (Node::start(ALICE, config()), scatter_client::ClientConfig::default().max_in_flight / 8 * 9);
+            (Node::start(ALICE, config.clone()), scatter_client::ClientConfig::default().max_in_flight / 8 * 9);
         node.service.hold();
         let options = ConnectionOptions { max_in_flight: count, ..client_options() };
         let connection = Connection::connect(&node.address(), options).await.expect("connected");
@@ -151,8 +165,8 @@ fn requests_of_a_full_gateway_do_not_wait_in_the_socket() {
 
 #[test]
 fn a_busy_node_answers_all_requests_that_it_holds() {
-    local(async {
-        let node = Node::start(ALICE, TransportConfig { max_client_requests: 40, ..config() });
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 40, ..config });
         let full = Pressure { cpu_permille: 1000, cpu_millicores: 100, peak_requests: 100, ..Pressure::default() };
         node.transport.adapt_intake(full, Duration::from_millis(1));
         let client = async |length: usize| {
@@ -186,8 +200,8 @@ fn a_busy_node_answers_all_requests_that_it_holds() {
 
 #[test]
 fn long_polls_do_not_block_other_requests() {
-    local(async {
-        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config });
         node.service.hold();
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let mut calls = Vec::new();
@@ -210,8 +224,8 @@ fn poll() -> ClientBody {
 #[test]
 fn polls_of_watches_have_their_own_quota() {
     const QUOTA: usize = 32_768;
-    local(async {
-        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config });
         node.service.hold();
         let options = ConnectionOptions { max_in_flight: 2 * QUOTA, ..client_options() };
         let connection = Connection::connect(&node.address(), options).await.expect("connected");
@@ -226,8 +240,8 @@ fn polls_of_watches_have_their_own_quota() {
 #[test]
 fn large_read_waits_behind_only_one_poll() {
     const WINDOW: usize = 2 << 20;
-    local(async {
-        let node = Node::start(ALICE, config());
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, config);
         node.service.hold();
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let _calls =
@@ -246,8 +260,8 @@ fn large_read_waits_behind_only_one_poll() {
 
 #[test]
 fn only_a_client_of_wire_version_4_gets_the_hot_mark() {
-    local(async {
-        let node = Node::start(ALICE, config());
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, config);
         node.service.hold();
         let value = |path| {
             let (group, epoch, stamp) = Default::default();
@@ -277,10 +291,10 @@ fn only_a_client_of_wire_version_4_gets_the_hot_mark() {
 
 #[test]
 fn stalled_client_is_disconnected() {
-    local(async {
+    on_all_client_threads(async |config| {
         // On a busy host, a short timeout expires before enough replies are queued to pause reading.
         for stall_timeout in [50, 500, 5_000, 20_000].map(Duration::from_millis) {
-            let node = Node::start(ALICE, TransportConfig { stall_timeout, ..config() });
+            let node = Node::start(ALICE, TransportConfig { stall_timeout, ..config.clone() });
             let mut stream = TcpStream::connect(node.address()).await.expect("connected");
             let hello = Hello::Client { cluster_name: "test".into(), agent: "glutton".into() };
             handshake::connect(&mut stream, &hello).await.expect("welcome");
@@ -304,8 +318,8 @@ fn stalled_client_is_disconnected() {
 
 #[test]
 fn client_limit_reserves_connections_for_peers() {
-    local(async {
-        let node = Node::start(ALICE, TransportConfig { max_clients: 2, max_connections: 3, ..config() });
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, TransportConfig { max_clients: 2, max_connections: 3, ..config });
         let clients = [
             Connection::connect(&node.address(), client_options()).await.expect("connected"),
             Connection::connect(&node.address(), client_options()).await.expect("connected"),
@@ -329,15 +343,41 @@ fn client_limit_reserves_connections_for_peers() {
 
 #[test]
 fn invalid_request_closes_only_its_connection() {
-    local(async {
-        let node = Node::start(ALICE, config());
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, config);
         let well_behaved = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let mut stream = TcpStream::connect(node.address()).await.expect("connected");
         let hello = Hello::Client { cluster_name: "test".into(), agent: "nonsense".into() };
         handshake::connect(&mut stream, &hello).await.expect("welcome");
         stream.write_all(&Frame::encode(&"what?".to_owned()).to_bytes()).await.expect("written");
         assert_eq!(closed(&mut stream).await, b"");
-        assert_eq!(node.transport.metrics().protocol_errors.get(), 1);
+        until(|| node.transport.metrics().protocol_errors.get() == 1).await;
         assert_eq!(well_behaved.request(write("fine"), 1000, 0).await, answered("fine"));
     });
+}
+
+#[test]
+fn workers_serve_a_connection_while_the_event_loop_is_blocked() {
+    let workers = workers();
+    let client_threads = ClientThreads::choose(workers.handle().clone());
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { client_threads, ..config() });
+        let (address, (replies, replied)) = (node.address(), std::sync::mpsc::channel());
+        let connecting = workers.spawn(async move { Connection::connect(&address, client_options()).await });
+        let connection = connecting.await.expect("no panic").expect("connected");
+        let metrics = node.transport.metrics();
+        until(|| metrics.clients_connected.get() == 1).await;
+        let used = connection.clone();
+        workers.spawn(async move { replies.send(used.request(write("now"), 1000, 0).await) });
+        assert_eq!(replied.recv_timeout(Duration::from_secs(60)), Ok(answered("now")));
+
+        drop(node);
+        until(|| connection.is_closed() && metrics.clients_connected.get() == 0).await;
+    });
+}
+
+#[test]
+fn a_small_host_serves_clients_on_the_event_loop() {
+    let workers = tokio::runtime::Builder::new_multi_thread().worker_threads(3).build().expect("a runtime");
+    assert!(matches!(ClientThreads::choose(workers.handle().clone()), ClientThreads::EventLoop(_)));
 }

@@ -1,6 +1,7 @@
 //! Test fixtures: nodes that consist of a transport and mock callbacks, and raw TCP peers.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use scatter_core::codec::Decode;
 use scatter_core::lineage::Progress;
 use scatter_core::types::{ClusterId, NodeId, RequestId};
@@ -18,6 +19,8 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -104,7 +107,7 @@ pub(crate) struct Node {
     pub(crate) transport: Transport,
     pub(crate) gatekeeper: Rc<MockGatekeeper>,
     pub(crate) sink: Rc<Sink>,
-    pub(crate) service: Rc<Service>,
+    pub(crate) service: Arc<Service>,
 }
 
 impl Node {
@@ -125,7 +128,7 @@ impl Node {
             progress: Cell::new(None),
             changed: Notify::new(),
         });
-        let (sink, service) = (Rc::<Sink>::default(), Rc::<Service>::default());
+        let (sink, service) = (Rc::<Sink>::default(), Arc::<Service>::default());
         let transport = Transport::start(config, gatekeeper.clone(), sink.clone(), service.clone())?;
         gatekeeper.identity.borrow_mut().peer_address = transport.local_address().to_string();
         Ok(Self { id, transport, gatekeeper, sink, service })
@@ -265,32 +268,32 @@ impl PeerSink for Sink {
 /// Echoes requests immediately, or holds them until the test releases them.
 #[derive(Default)]
 pub(crate) struct Service {
-    holding: Cell<bool>,
-    held: RefCell<Vec<IncomingRequest>>,
+    holding: AtomicBool,
+    held: Mutex<Vec<IncomingRequest>>,
 }
 
 impl Service {
     pub(crate) fn hold(&self) {
-        self.holding.set(true);
+        self.holding.store(true, Ordering::SeqCst);
     }
 
     pub(crate) fn answer_at_once(&self) {
-        self.holding.set(false);
+        self.holding.store(false, Ordering::SeqCst);
     }
 
     pub(crate) fn held(&self) -> usize {
-        self.held.borrow().len()
+        self.held.lock().len()
     }
 
     pub(crate) fn release(&self) -> Vec<IncomingRequest> {
-        self.held.take()
+        std::mem::take(&mut self.held.lock())
     }
 }
 
 impl ClientService for Service {
     fn serve(&self, batch: Vec<IncomingRequest>) {
-        if self.holding.get() {
-            self.held.borrow_mut().extend(batch);
+        if self.holding.load(Ordering::SeqCst) {
+            self.held.lock().extend(batch);
         } else {
             batch.into_iter().for_each(echo);
         }

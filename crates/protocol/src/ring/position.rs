@@ -2,7 +2,9 @@
 
 use crate::codec::{Decode, DecodeError, Encode};
 use bytes::{BufMut, Bytes, BytesMut};
+use smallvec::SmallVec;
 use std::fmt;
+use std::ops::Deref;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum length of a key, in bytes.
@@ -66,6 +68,14 @@ impl Key {
         let mut bytes = BytesMut::with_capacity(HASH_BYTES + self.0.len());
         self.put_position(&mut bytes);
         Position(bytes.freeze())
+    }
+
+    /// Returns the bytes of [`Key::position`]. They need no allocation unless the key is long.
+    #[must_use]
+    pub fn position_bytes(&self) -> impl Deref<Target = [u8]> + use<> {
+        let mut bytes = SmallVec::<[u8; 128]>::from_slice(&xxh3_64(self.partition()).to_be_bytes());
+        bytes.extend_from_slice(&self.0);
+        bytes
     }
 
     /// Compares the positions of two keys without building them.
@@ -162,6 +172,14 @@ impl Decode for Position {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn position_bytes_are_those_of_the_position() {
+        for key in ["a".to_owned(), "team/key".to_owned(), "long/".repeat(100)] {
+            let key = Key::new(key).unwrap();
+            assert_eq!(*key.position_bytes(), key.position().0);
+        }
+    }
 
     #[test]
     fn decoded_position_does_not_pin_its_buffer() {

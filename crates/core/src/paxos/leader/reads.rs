@@ -9,7 +9,6 @@ use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{RequestId, Slot};
-use std::collections::VecDeque;
 
 /// A linearizable read that waits for a ReadIndex round or for the state machine.
 #[derive(Clone, Copy, Debug)]
@@ -55,8 +54,7 @@ impl Leading<'_> {
         let round = self.confirmed_at();
         let (applied, group) = (self.state.applied, self.state.name.group);
         let barrier = self.leader.barrier;
-        let mut kept = VecDeque::new();
-        for mut read in std::mem::take(&mut self.leader.reads) {
+        self.leader.reads.retain_mut(|read| {
             // An index of `u64::MAX` marks a read that arrived before this leader proposed its first new entry (the
             // barrier). The barrier was delayed because a configuration entry adopted in phase 1 had to be decided
             // first. Once the barrier's slot is known, use it as the read index.
@@ -64,14 +62,13 @@ impl Leading<'_> {
                 read.index = barrier;
             }
             read.confirmed |= leased || round > read.after;
-            if read.confirmed && applied >= read.index {
+            let is_ready = read.confirmed && applied >= read.index;
+            if is_ready {
                 cx.effects.replies.push((read.request, Reply::ReadNow { group }));
-            } else {
-                kept.push_back(read);
             }
-        }
+            !is_ready
+        });
         self.leader.rounds.wanted_by_reads |=
-            kept.iter().any(|read| !read.confirmed && read.after == self.leader.last_sent_at);
-        self.leader.reads = kept;
+            self.leader.reads.iter().any(|read| !read.confirmed && read.after == self.leader.last_sent_at);
     }
 }

@@ -1,50 +1,55 @@
-//! Bounds the time for which client connections occupy the consensus thread.
+//! Bounds the time for which the peer port's clients occupy a thread.
 //!
-//! All client connections share one time slice. Once the slice is used up, they queue in order of arrival. The driver
-//! and the connections to other nodes then run before the next slice begins. If they take long, as during the
-//! elections of many groups, the next slice is longer too, so that clients are not starved.
+//! The tasks that share a time slice queue in order of arrival once it is used up. The thread's other tasks then run
+//! before the next slice begins. If they take long, as the driver does during the elections of many groups, the next
+//! slice is longer too, so that clients are not starved.
 
-use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// How long client connections may occupy the consensus thread before other tasks run. This is far below the heartbeat
-/// interval, but long enough for about a thousand small requests.
+/// How long clients may occupy a thread before other tasks run. This is far below the heartbeat interval, but long
+/// enough for about a thousand small requests.
 const SLICE: Duration = Duration::from_millis(2);
 
 /// The maximum extension of a slice. It keeps the slice well below the heartbeat interval.
 const MAX_EXTENSION: Duration = Duration::from_millis(8);
 
-/// The time slice of all client connections.
+/// The time slices of one or more tasks.
 #[derive(Debug, Default)]
-pub(super) struct TimeSlices {
-    spent: Cell<Duration>,
+pub struct TimeSlices {
+    spent_ns: AtomicU64,
     /// The time by which the current slice exceeds [`SLICE`].
-    extension: Cell<Duration>,
+    extension_ns: AtomicU64,
     queue: Mutex<()>,
 }
 
-/// A guard that times one connection's work between two awaits. When the guard is dropped, the elapsed time counts
-/// towards the current time slice.
-pub(super) struct Turn<'a> {
+/// A guard that times one task's work between two awaits. When the guard is dropped, the elapsed time counts towards
+/// the current time slice.
+pub(crate) struct Turn<'a> {
     time_slices: &'a TimeSlices,
     begun: Instant,
 }
 
 impl TimeSlices {
     fn length(&self) -> Duration {
-        SLICE + self.extension.get()
+        SLICE + Duration::from_nanos(self.extension_ns.load(Relaxed))
+    }
+
+    fn is_used_up(&self) -> bool {
+        Duration::from_nanos(self.spent_ns.load(Relaxed)) >= self.length()
     }
 
     /// Waits until a slice has time left.
-    pub(super) async fn next(&self) -> Turn<'_> {
-        if self.spent.get() >= self.length() {
+    pub(crate) async fn next(&self) -> Turn<'_> {
+        if self.is_used_up() {
             let _first_in_queue = self.queue.lock().await;
-            if self.spent.get() >= self.length() {
+            if self.is_used_up() {
                 let yielded_at = tokio::time::Instant::now();
                 tokio::task::yield_now().await;
-                self.extension.set((yielded_at.elapsed() / 2).saturating_sub(SLICE).min(MAX_EXTENSION));
-                self.spent.set(Duration::ZERO);
+                let extension = (yielded_at.elapsed() / 2).saturating_sub(SLICE).min(MAX_EXTENSION);
+                self.extension_ns.store(extension.as_nanos() as u64, Relaxed);
+                self.spent_ns.store(0, Relaxed);
             }
         }
         Turn { time_slices: self, begun: Instant::now() }
@@ -52,15 +57,15 @@ impl TimeSlices {
 }
 
 impl Turn<'_> {
-    /// Returns true if the connection must stop and wait for another turn.
-    pub(super) fn is_over(&self) -> bool {
+    /// Returns true if the task must stop and wait for another turn.
+    pub(crate) fn is_over(&self) -> bool {
         self.begun.elapsed() >= self.time_slices.length()
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.time_slices.spent.update(|spent| spent + self.begun.elapsed());
+        self.time_slices.spent_ns.fetch_add(self.begun.elapsed().as_nanos() as u64, Relaxed);
     }
 }
 
@@ -74,7 +79,7 @@ mod tests {
     async fn a_slice_lasts_half_as_long_as_the_other_tasks_within_limits() {
         let time_slices = TimeSlices::default();
         for (others_ms, slice_ms) in [(12, 6), (500, 10), (3, 2)] {
-            time_slices.spent.set(time_slices.length());
+            time_slices.spent_ns.store(time_slices.length().as_nanos() as u64, Relaxed);
             let mut turn = std::pin::pin!(time_slices.next());
             assert!((&mut turn).now_or_never().is_none());
             tokio::time::advance(Duration::from_millis(others_ms)).await;
