@@ -26,7 +26,7 @@ REST :=
 .PHONY: conformance bench paper python-test python-released recipes external-test consul-test deps-test
 .PHONY: test-all test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods book
-.PHONY: go-check go-test javascript-check javascript-test
+.PHONY: go-check go-test javascript-check javascript-test pgo
 
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
@@ -112,6 +112,9 @@ clean: ## Removes build output but keeps data/
 dist: deps ## Builds and checks all artefacts of a release in dist/release (as root); ARGS=--debug uses the debug build
 	@scripts/artefacts.sh $(ARGS)
 	@exec packaging/test-artefacts.sh $(ARGS)
+
+pgo: deps ## Builds a release's programs with profile-guided optimisation; PGO_PROFILE=FILE skips the training
+	@exec scripts/pgo.sh $(ARGS)
 
 images: deps ## Builds and checks the images; FROM_SOURCE=1 compiles in a container, ARGS=--debug uses the debug build
 	@exec scripts/images.sh $(ARGS)

@@ -21,7 +21,16 @@ check_checksums() {
     (cd "$out" && sha256sum --check --strict --quiet SHA256SUMS)
     expect "files without a checksum" "$(find "$out" -mindepth 1 -printf '%P\n' \
         | grep -v -x -F -f <(awk '{print $2}' "$out/SHA256SUMS"))" SHA256SUMS
-    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 12
+    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" "$artefacts"
+}
+
+check_profile() {
+    local profdata functions name
+    profdata=$(scripts/tools.sh llvm-profdata)
+    functions=$("$profdata" show --covered "$out/scatter-$tag-linux-$(uname -m).profdata")
+    for name in scatter_{node,gateway}; do
+        grep -q -F "${name}4main" <<<"$functions" || fail "the profile has no counts of $name"
+    done
 }
 
 check_tarball() {
@@ -153,8 +162,8 @@ run_cluster() {
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
 commit=$(scripts/commit.sh)
 case ${1:-} in
-    "") out=dist/release tag=$version ;;
-    --debug) out=dist/debug tag=$version-debug ;;
+    "") out=dist/release tag=$version artefacts=13 ;;
+    --debug) out=dist/debug tag=$version-debug artefacts=12 ;;
     --inside) run_cluster "$2"; exit ;;
     *) fail "usage: packaging/test-artefacts.sh [--debug]" ;;
 esac
@@ -169,6 +178,7 @@ mkdir "$work/root"
 tar --extract --file "$runtime" --directory "$work/root" --exclude 'libstdc++*'
 
 check_checksums
+[ "$out" = dist/debug ] || check_profile
 check_tarball
 check_notices
 check_package

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Builds the artefacts of a release and their SHA256SUMS: a tarball of the programs and the manual, the Debian package,
 # the images, the Helm chart, and the packages of the Python, Go and JavaScript clients. Needs root, for the images.
+# A release has the programs of scripts/pgo.sh, and includes their profile.
 #
 #   scripts/artefacts.sh            compiles an unmodified commit and replaces dist/release; same as `make dist`
 #   scripts/artefacts.sh --debug    takes the debug build of any tree, or SCATTER_PROGRAMS, and replaces dist/debug;
 #                                   every file name and image tag says "debug"
+#   PGO_PROFILE                     the profile of an earlier build, to get the same programs without training
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -16,7 +18,7 @@ fail() { echo "artefacts: $*" >&2; exit 1; }
 
 require_clean_commit() {
     local variable changes
-    for variable in SCATTER_PROGRAMS SCATTER_COMMIT; do
+    for variable in SCATTER_PROGRAMS SCATTER_COMMIT PGO_OTHERS; do
         [ -z "${!variable:-}" ] || fail "a release is compiled from the checked-out commit; unset $variable"
     done
     [ "$(scripts/commit.sh)" != unknown ] || fail "a release is built from a commit, and git finds none in $PWD"
@@ -81,6 +83,10 @@ scripts/tools.sh dpkg-shlibdeps buildah mmdebstrap hadolint ip mdbook cargo-deb 
 helm=$(scripts/tools.sh helm)
 python=$(scripts/python.sh python/tests/requirements.txt)
 
+# This comes first, because PGO_PROFILE may name a file in the directory that is about to be replaced.
+if [ $profile = release ]; then optimised=$(scripts/pgo.sh); else optimised=; fi
+built=${optimised:-${SCATTER_PROGRAMS:-}}
+
 # The directory appears only when it is complete.
 out=dist/$profile
 rm -rf "$out"
@@ -88,15 +94,16 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir "$work/out"
 
-scripts/dist.sh "$@"
+SCATTER_PROGRAMS=$built scripts/dist.sh "$@"
 identity=$(dist/scatterctl --version)
 IFS=' ()' read -r _ version commit <<<"$identity"
 tag=$version$mark
-IMAGE_TAG=$tag scripts/images.sh "$@"
+SCATTER_PROGRAMS=$built IMAGE_TAG=$tag scripts/images.sh "$@"
 # In Debian's order, a tilde marks a pre-release.
 package=$(SCATTER_PROGRAMS=dist PACKAGE_VERSION=${tag//-/\~}-1 scripts/package.sh "$@")
 mv "$package" "$work/out"
 pack_programs
+[ -z "$optimised" ] || cp "$optimised/profile.profdata" "$work/out/scatter-$tag-linux-$(uname -m).profdata"
 pack_images
 pack_chart
 pack_python

@@ -6,6 +6,7 @@
 # That page lists the benchmarks, which get the options.
 #   --no-publish   only prints the results, and so accepts a modified tree and any build
 #   PREBUILT=1     uses the release programs in the target directory without building them
+#   PGO=0          measures a plain release build instead of the profile-guided programs of a release
 #   ETCD           path of the etcd binary (default: that of scripts/etcd.sh)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -38,7 +39,8 @@ fi
 [ -z "$publish" ] || options+=(--made-by "$made_by" --write docs/reference/benchmarks.md)
 [[ $benchmark =~ ^(security|neighbours|field|groups|follow|snapshots|sites|quotas|consul|release)$ ]] ||
     options+=(--etcd "$(scripts/etcd.sh)")
-scripts/bench-build.sh "$publish"
+programs=$(scripts/bench-build.sh "$publish")
+mkdir -p "$binaries"
 if [[ $benchmark = release && " ${arguments[*]}" != *" --against"* ]]; then
     released=$(scripts/release.sh "$(sed -n 's/^RELEASE := //p' Makefile)" optimised)
     options+=(--against "$released")
@@ -52,4 +54,4 @@ if unshare --net ip link set lo up 2>/dev/null; then
 else
     echo "bench.sh: a network namespace needs root and iproute2, so the host's packet filters apply" >&2
 fi
-exec "${isolate[@]}" "$binaries/scatter-bench" "$benchmark" "${options[@]}" "${arguments[@]}"
+exec "${isolate[@]}" "$programs/scatter-bench" "$benchmark" "${options[@]}" "${arguments[@]}"

@@ -11,6 +11,8 @@ remap_paths() {
     local top=${scripts%/*} flags index target
     target=${CARGO_TARGET_DIR:-$top/target}
     read -ra flags <<<"${RUSTFLAGS:-}"
+    # As in cargo, the encoded form takes precedence.
+    [ -z "${CARGO_ENCODED_RUSTFLAGS:-}" ] || IFS=$'\x1f' read -ra flags <<<"$CARGO_ENCODED_RUSTFLAGS"
     cargo fetch --locked --manifest-path "$top/Cargo.toml"
     for index in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/; do
         flags+=("--remap-path-prefix=${index%/}=crates")

@@ -2,7 +2,7 @@
 # Copies the four programs, stripped, into dist/ for the images, the package and the tarball. Adds their third-party
 # notices.
 #
-#   scripts/dist.sh            makes a release build
+#   scripts/dist.sh            makes a plain release build; a release takes its programs from scripts/pgo.sh
 #   scripts/dist.sh --debug    uses the debug build, which compiles faster but runs several times slower
 #   SCATTER_PROGRAMS           a directory of prebuilt programs; skips the build
 #   CARGO_TARGET_DIR           where cargo builds, if set

@@ -109,7 +109,9 @@ archives() {
 
 # Prints the local paths that release images must not contain. Prints nothing for other builds, which keep such paths.
 private_paths() {
-    [ "${1:-}" != --debug ] && [ -z "${SCATTER_PROGRAMS:-}" ] || return 0
+    [ "${1:-}" != --debug ] || return 0
+    # Prebuilt programs with a profile come from scripts/pgo.sh.
+    [[ -z ${SCATTER_PROGRAMS:-} || -e $SCATTER_PROGRAMS/profile.profdata ]] || return 0
     printf '%s/:' "$PWD" "${CARGO_HOME:-$HOME/.cargo}" "$(cd "${CARGO_TARGET_DIR:-target}" && pwd)"
 }
 

@@ -6,6 +6,7 @@
 #   --no-publish  writes to a copy of the page in the target directory, and so accepts a modified tree and any build
 #   --smoke       runs tiny versions with the debug build; implies --no-publish
 #   PREBUILT=1    uses the programs in the target directory without building them
+#   PGO=0         measures a plain release build instead of the profile-guided programs of a release
 #
 # A part that fails does not stop the others. The logs are in the target directory, under paper/.
 set -euo pipefail
@@ -40,9 +41,10 @@ if selected churn || selected churn-data; then scripts/tools.sh nft >/dev/null; 
 packages=(-p scatter-churn -p scatter-scale -p scatter-unify)
 if [ $profile = release ]; then
     etcd=$(scripts/etcd.sh)
-    scripts/bench-build.sh "$publish"
+    programs=$(scripts/bench-build.sh "$publish")
 else
     etcd=$(scripts/tools.sh etcd)
+    programs=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
     packages+=(-p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench)
 fi
 if [ -z "${PREBUILT:-}" ] && { [ $profile = debug ] || selected churn || selected churn-data; }; then
@@ -50,7 +52,6 @@ if [ -z "${PREBUILT:-}" ] && { [ $profile = debug ] || selected churn || selecte
 fi
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
-programs=$target/$profile
 out=$target/paper/$profile
 page=docs/reference/evaluation.md
 mkdir -p "$out/reference" "$out/data"

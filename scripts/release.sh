@@ -44,7 +44,13 @@ build_programs() {
 
 # Builds with the release's own profile and target directory, so that nothing of this checkout affects the result.
 build_optimised() {
-    unset "${!CARGO_PROFILE_RELEASE_@}"
+    unset "${!CARGO_PROFILE_RELEASE_@}" "${!PGO_@}"
+    # Releases before 0.5.0 had no profile-guided optimisation.
+    if [ -e "$work/scripts/pgo.sh" ]; then
+        CARGO_TARGET_DIR=$work/target "$work/scripts/pgo.sh"
+        mv "$work/target/pgo/programs" "$work/result"
+        return
+    fi
     (cd "$work" && CARGO_TARGET_DIR=$work/target \
         scripts/cargo.sh build --release --locked --package=scatter-{node,gateway,admin,client})
     mkdir "$work/result"

@@ -256,6 +256,26 @@ find_go() { golang go; }
 
 find_golangci-lint() { golang golangci-lint; }
 
+# The format of profiles changes with LLVM's major version, so the tool must have that of rustc.
+find_llvm-profdata() (
+    version=22.1.2
+    prefix=$cache/llvm-tools-$version
+    wanted=$(rustc --version --verbose | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    libraries=$(rustc --print target-libdir)
+    for path in "${libraries%/*}/bin/llvm-profdata" "llvm-profdata-$wanted" llvm-profdata; do
+        if [[ $("$path" --version 2>/dev/null) = *"LLVM version $wanted."* ]]; then
+            on_path "$path"
+            return
+        fi
+    done
+    [ "${version%%.*}" = "$wanted" ] \
+        || fail "rustc needs llvm-profdata of LLVM $wanted, not $version; run \`rustup component add llvm-tools\`"
+    [ -e "$prefix/complete" ] || command -v micromamba >/dev/null \
+        || fail "llvm-profdata of LLVM $wanted is missing; run \`rustup component add llvm-tools\`"
+    environment "$prefix" "llvm-tools=$version"
+    echo "$prefix/bin/llvm-profdata"
+)
+
 find_actionlint() { conda actionlint=1.7.12 actionlint; }
 
 find_cargo-deny() { conda cargo-deny=0.19.0 cargo-deny; }

@@ -16,10 +16,13 @@ def programs(repository: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCD", "true")
     monkeypatch.setenv("SCATTER_COMMIT", "12345678")
     monkeypatch.delenv("PREBUILT", raising=False)
+    monkeypatch.setenv("PGO", "0")
 
 
 def bench(*arguments: str) -> list[str]:
-    return subprocess.check_output(["scripts/bench.sh", *arguments], text=True).splitlines()
+    """Returns the commands of the builds, and then that of the benchmark."""
+    done = subprocess.run(["scripts/bench.sh", *arguments], capture_output=True, text=True, check=True)
+    return [line for line in done.stderr.splitlines() if line.startswith("build ")] + done.stdout.splitlines()
 
 
 def test_all_benchmarks_share_one_build(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -32,11 +35,21 @@ def test_all_benchmarks_share_one_build(monkeypatch: pytest.MonkeyPatch) -> None
     assert bench() == [run]
 
 
+def test_the_shipped_programs_are_measured_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("scripts/pgo.sh").write_text('#!/bin/sh\nmkdir -p target/pgo/programs\necho "build with $PGO_TRAINER" >&2\n')
+    trainer = Path("target/release/scatter-bench").resolve()
+    trainer.write_text('#!/bin/sh\necho "$0"\n')
+    assert bench()[-1] == str(trainer)
+    monkeypatch.delenv("PGO")
+    assert bench()[1:] == [f"build with {trainer}", str(Path("target/pgo/programs/scatter-bench").resolve())]
+
+
 def test_a_modified_tree_is_measured_only_without_publishing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SCATTER_COMMIT", "12345678-modified")
     with pytest.raises(subprocess.CalledProcessError) as refusal:
         bench("scans")
     assert refusal.value.output == ""
+    assert "--release" not in refusal.value.stderr
     assert bench("scans", "--no-publish", "--keys", "1")[-1] == "scans --etcd true --keys 1"
     with pytest.raises(subprocess.CalledProcessError):
         bench("field")

@@ -76,7 +76,7 @@ def test_a_modified_tree_is_not_released(file: str) -> None:
     assert re.search(f"the tree is modified.*\n.*{file}", error("scripts/artefacts.sh"))
 
 
-@pytest.mark.parametrize("variable", ["SCATTER_PROGRAMS", "SCATTER_COMMIT"])
+@pytest.mark.parametrize("variable", ["SCATTER_PROGRAMS", "SCATTER_COMMIT", "PGO_OTHERS"])
 def test_a_release_takes_no_other_programs_or_commit(variable: str) -> None:
     assert f"unset {variable}" in error(f"{variable}=other scripts/artefacts.sh")
 

@@ -60,6 +60,8 @@ pub enum Command {
     Chirp(crate::chirp::ChirpOptions),
     /// Reproduce an experiment of the Scatter paper. Needs root.
     Paper(crate::paper::PaperOptions),
+    /// Run the mixed load on which scripts/pgo.sh trains the programs of a release.
+    Train(crate::train::TrainOptions),
     /// Check that results may be written to the page of --write, and print the conditions of a run as CSV.
     Conditions {
         /// Paths of the binaries and the data.

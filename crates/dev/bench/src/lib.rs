@@ -8,6 +8,7 @@
 //!   implement those subcommands.
 //! - [`deployed`] repeats the rounds of [`compare`] with TLS, tokens and eight groups.
 //! - [`release`] alternates the last release and this one.
+//! - [`train`] generates the load for profile-guided optimisation.
 
 pub mod affinity;
 pub mod backup;
@@ -50,5 +51,6 @@ pub mod sites;
 pub mod socket;
 mod steady;
 pub mod table;
+pub mod train;
 pub mod transactions;
 pub mod workload;

@@ -17,7 +17,7 @@ use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
     backup, batches, chirp, compare, consul, coordination, deployed, field, floor, full, groups, host, interrupt, load,
-    neighbours, options, paper, process, quotas, release, scale, scans, security, sites, transactions,
+    neighbours, options, paper, process, quotas, release, scale, scans, security, sites, train, transactions,
 };
 
 fn main() -> ExitCode {
@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         Command::Consul(options) => run_consul(&options),
         Command::Chirp(options) => chirp::run(&options),
         Command::Paper(options) => run_paper(&options),
+        Command::Train(options) => run_train(&options),
         Command::Conditions { paths, tables } => print_conditions(&paths, &tables),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
@@ -298,6 +299,12 @@ fn run_paper(options: &paper::PaperOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let (programs, dir) = prepare(&options.paths)?;
     paper::run(options, &programs, dir.path())
+}
+
+fn run_train(options: &train::TrainOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    train::run(options, &programs, dir.path())
 }
 
 fn run_scale(options: &scale::ScaleOptions) -> Result<(), BoxError> {
