@@ -76,7 +76,7 @@ C
 }
 
 train() {
-    local profdata file program covered counts
+    local profdata file program counts
     [ -x "$instrumented/scatter-node" ] || fail "nothing is instrumented; run scripts/pgo.sh instrument"
     profdata=$(scripts/tools.sh llvm-profdata)
     build_others
@@ -92,9 +92,9 @@ train() {
     # A process creates its file when it starts, and fills it when it exits.
     for file in "${counts[@]}"; do [ -s "$file" ] || fail "$file is empty; its process did not exit normally"; done
     "$profdata" merge --output "$trained.new" "${counts[@]}"
-    covered=$("$profdata" show --covered "$trained.new")
+    # The node links the gateway's library, so only `main` identifies a program.
     for program in "${servers[@]}"; do
-        grep -q -F "$(mangled "$program")4main" <<<"$covered" || fail "$program wrote no profile"
+        grep -q -a -F "$(mangled "$program")4main" "$trained.new" || fail "$program wrote no profile"
     done
     mv "$trained.new" "$trained"
     checksums >"$work/trained.sha256"

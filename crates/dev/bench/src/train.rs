@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cluster::{Cluster, Programs, System};
 use crate::error::BoxError;
 use crate::groups::setup::{node_ids, operator, plan};
-use crate::load::{self, Length, Plan, Target};
+use crate::load::{self, Length, LoadError, LoadHandle, Plan, Target};
 use crate::options::{PathOptions, parse_duration};
 use crate::workload::Workload;
 use crate::{deployed, interrupt};
@@ -26,6 +26,8 @@ const DEPLOYED_SHARE: f64 = 0.42;
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
 const FILL_CONNECTIONS: usize = 64;
+const MAX_CONNECT_TIME: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A phase with more failures would make the profile favour the handling of errors.
 const MAX_FAILED_PERCENT: u64 = 10;
 
@@ -139,7 +141,7 @@ fn endpoints(cluster: &Cluster, entry: Entry) -> Vec<SocketAddr> {
 }
 
 fn fill(cluster: &Cluster) -> Result<(), BoxError> {
-    let outcome = simple(cluster, Entry::Gateway, FILL_CONNECTIONS, 100, Length::EachOnce)?;
+    let outcome = finish(start(cluster, Entry::Gateway, FILL_CONNECTIONS, 100, Length::EachOnce)?)?;
     interrupt::check()?;
     if outcome.succeeded < KEYS { Err(format!("not all {KEYS} keys were written: {outcome:?}").into()) } else { Ok(()) }
 }
@@ -149,7 +151,15 @@ fn run_phases(cluster: &Cluster, total: Duration) -> Result<(), BoxError> {
         let duration = total * percent / 100;
         let outcome = match requests {
             Requests::Simple { connections, put_percent } => {
-                simple(cluster, entry, connections, put_percent, Length::Timed { warm_up: Duration::ZERO, duration })?
+                let length = Length::Timed { warm_up: Duration::ZERO, duration: MAX_CONNECT_TIME + duration };
+                let running = start(cluster, entry, connections, put_percent, length)?;
+                // In a debug build of this program, the TLS handshakes could otherwise fill the whole phase.
+                while running.progress() + running.failed() < connections as u64 && !running.is_finished() {
+                    interrupt::sleep(POLL_INTERVAL)?;
+                }
+                interrupt::sleep(duration)?;
+                running.cancel();
+                finish(running)?
             }
             Requests::Mixed => mixed::run(&endpoints(cluster, entry), &cluster.user, duration)?,
         };
@@ -164,23 +174,22 @@ fn run_phases(cluster: &Cluster, total: Duration) -> Result<(), BoxError> {
     Ok(())
 }
 
-fn simple(
+fn start(
     cluster: &Cluster,
     entry: Entry,
     connections: usize,
     put_percent: u8,
     length: Length,
-) -> Result<Outcome, BoxError> {
+) -> Result<LoadHandle, LoadError> {
     let target = Target::SecureHttp(endpoints(cluster, entry), cluster.user.clone());
     let workload = Workload { keys: KEYS, value_bytes: VALUE_BYTES, put_percent };
-    let running = load::start(Plan { target, ..plan(Vec::new(), connections, workload, length) })?;
-    // The tally omits requests that end after the duration, which are all requests of a very short phase.
-    while !running.is_finished() {
-        interrupt::sleep(Duration::from_millis(10))?;
-    }
-    let (succeeded, failed) = (running.progress(), running.failed());
-    let errors = Vec::from_iter(running.finish()?.summary(Duration::from_secs(1)).errors.into_keys()).join(", ");
-    Ok(Outcome { succeeded, failed, errors })
+    load::start(Plan { target, ..plan(Vec::new(), connections, workload, length) })
+}
+
+fn finish(running: LoadHandle) -> Result<Outcome, LoadError> {
+    let summary = running.finish()?.summary(Duration::from_secs(1));
+    let (succeeded, failed) = (summary.operations(), summary.failures());
+    Ok(Outcome { succeeded, failed, errors: Vec::from_iter(summary.errors.into_keys()).join(", ") })
 }
 
 #[cfg(test)]

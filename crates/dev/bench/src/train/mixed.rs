@@ -93,7 +93,7 @@ impl<'a> Client<'a> {
         self.transaction(&json!({ "then": accounts.map(|key| json!({ "op": "get", "key": key })) }))?;
 
         self.call(Request::new("GET", &format!("/v1/kv?prefix={name}-rows/")), 200)?;
-        self.call(Request::new("GET", &format!("/v1/kv?prefix={KEY_PREFIX}0&limit={BATCH_KEYS}")), 200)?;
+        self.call(Request::new("GET", &format!("/v1/kv?prefix={name}-rows/&keys_only&limit=5")), 200)?;
 
         let large_path = format!("/v1/kv/{name}-large-{number}");
         self.call(Request::new("PUT", &large_path).with_body(&large), 201)?;
