@@ -26,17 +26,17 @@ case $benchmark in
     groups) options+=(--json "$binaries/groups.json") ;;
     consul) options+=(--consul "$(scripts/tools.sh consul)") ;;
     deployed | scans | full | transactions | coordination | backup | follow | snapshots | security | neighbours) ;;
-    scale | field | sites | quotas) ;;
+    scale | threads | field | sites | quotas) ;;
     # The docs compare no releases.
     release) publish= ;;
     *) echo "bench.sh: there is no benchmark $benchmark; see docs/reference/benchmarks.md" >&2 && exit 2 ;;
 esac
-if [[ $benchmark = scale || $benchmark = release && " $*" != *" --parts"* ]] && [ "$(id -u)" != 0 ]; then
+if [[ $benchmark =~ ^(scale|threads)$ || $benchmark = release && " $*" != *" --parts"* ]] && [ "$(id -u)" != 0 ]; then
     echo "bench.sh: this benchmark sets CPU quotas with cgroups, which needs root" >&2
     exit 1
 fi
 [ -z "$publish" ] || options+=(--made-by "$made_by" --write docs/reference/benchmarks.md)
-[[ $benchmark =~ ^(security|neighbours|field|groups|follow|snapshots|sites|quotas|consul|release)$ ]] ||
+[[ $benchmark =~ ^(security|neighbours|field|groups|follow|snapshots|sites|quotas|consul|release|threads)$ ]] ||
     options+=(--etcd "$(scripts/etcd.sh)")
 scripts/bench-build.sh "$publish"
 if [[ $benchmark = release && " ${arguments[*]}" != *" --against"* ]]; then

@@ -36,6 +36,8 @@ pub enum Command {
     Security(SecurityOptions),
     /// Add nodes under a CPU quota to a saturated cluster, and measure how its throughput grows. Needs root.
     Scale(crate::scale::ScaleOptions),
+    /// Emulate large hosts with a small CPU quota for each thread of a node. Needs root.
+    Threads(crate::threads::ThreadsOptions),
     /// Measure the latency of a small steady client beside noisy neighbours.
     Neighbours(crate::neighbours::NeighbourOptions),
     /// Measure how soon a storage quota stops and readmits a team, and the CPU time that many quotas cost.

@@ -66,6 +66,8 @@ pub struct Cluster {
     pub nodes: Vec<Member>,
     /// The gateway, if any.
     pub gateway: Option<Member>,
+    /// The gateways beyond the first.
+    pub more_gateways: Vec<Member>,
     /// The admin server, if any.
     pub admin: Option<Member>,
     /// Peer addresses of the initial nodes. Empty for systems other than Scatter.
@@ -81,8 +83,12 @@ pub struct Cluster {
 pub struct Setup {
     /// Settings of the nodes, each as `key=value`.
     pub settings: Vec<String>,
-    /// Settings of the gateway.
+    /// Environment variables of the nodes.
+    pub environment: Vec<(String, String)>,
+    /// Settings of the gateways.
     pub gateway_settings: Vec<String>,
+    /// Number of gateways beyond the first.
+    pub more_gateways: usize,
     /// Settings that apply to all Scatter programs. The placeholder [`PROGRAM`] in a setting is replaced by `node`,
     /// `gateway` or `admin`.
     pub common_settings: Vec<String>,
@@ -141,6 +147,17 @@ pub struct Programs {
 }
 
 impl Programs {
+    /// Names the kind of build. Profile-guided programs have the profile with which they were built beside them.
+    pub fn build(&self) -> &'static str {
+        if self.scatter.join("profile.profdata").is_file() { "profile-guided release build" } else { "release build" }
+    }
+
+    /// Fails if one of the [measured](Self::measured) programs does not exist.
+    pub fn check_present(&self) -> Result<(), BoxError> {
+        let missing = self.measured().into_iter().find(|program| !program.is_file());
+        missing.map_or(Ok(()), |program| Err(format!("{} does not exist", program.display()).into()))
+    }
+
     /// Returns those of Scatter's programs on which results depend, beginning with the node.
     pub fn measured(&self) -> Vec<PathBuf> {
         let names = ["scatter-node", "scatter-gateway", "scatter-admin", "scatterctl"];
@@ -151,7 +168,7 @@ impl Programs {
 impl Cluster {
     fn new(system: System, nodes: Vec<Member>, setup: &Setup) -> Self {
         let (operator, user) = (setup.operator.clone(), Credentials::default());
-        Self { system, nodes, gateway: None, admin: None, seeds: Vec::new(), operator, user }
+        Self { system, nodes, gateway: None, more_gateways: Vec::new(), admin: None, seeds: Vec::new(), operator, user }
     }
 
     /// Starts `system` with its data and logs in `dir`, and waits until it is ready.
@@ -182,6 +199,7 @@ impl Cluster {
             node.configure_node(&founders);
             node.set("node.zone", "a");
             setup.apply(node, "node", &setup.settings)?;
+            setup.environment.iter().for_each(|(name, value)| node.set_env(name, value));
             if let Some(zone) = zones.next() {
                 node.set("node.zone", zone);
             }
@@ -189,16 +207,18 @@ impl Cluster {
                 node.attach_disk(dir)?;
             }
         }
-        let server = |name: &str, own: &[String]| {
-            let mut server = Member::new(programs.scatter.join(format!("scatter-{name}")), name, dir, None)?;
+        let server = |program: &str, name: &str, own: &[String]| {
+            let mut server = Member::new(programs.scatter.join(format!("scatter-{program}")), name, dir, None)?;
             server.configure(&founders);
-            setup.apply(&mut server, name, own).map(|()| server)
+            setup.apply(&mut server, program, own).map(|()| server)
         };
-        let (gateway, admin) =
-            (server("gateway", &setup.gateway_settings)?, setup.admin.then(|| server("admin", &[])).transpose()?);
+        let gateway = Some(server("gateway", "gateway", &setup.gateway_settings)?);
+        let another = |index| server("gateway", &format!("gateway-{}", index + 2), &setup.gateway_settings);
+        let more_gateways = (0..setup.more_gateways).map(another).collect::<Result<_, _>>()?;
+        let admin = setup.admin.then(|| server("admin", "admin", &[])).transpose()?;
         let spare = nodes.split_off(initial);
         let seeds = nodes.iter().map(|node| node.peer).collect();
-        Ok((Self { gateway: Some(gateway), admin, seeds, ..Self::new(System::Scatter, nodes, setup) }.launch()?, spare))
+        Ok((Self { gateway, more_gateways, admin, seeds, ..Self::new(System::Scatter, nodes, setup) }.launch()?, spare))
     }
 
     /// Starts etcd with a storage quota above the default 2 GiB. To save memory, `--snapshot-count` is set to the
@@ -255,15 +275,20 @@ impl Cluster {
         Ok(server)
     }
 
+    fn members(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.nodes.iter_mut().chain(&mut self.gateway).chain(&mut self.more_gateways).chain(&mut self.admin)
+    }
+
     fn launch(mut self) -> Result<Self, BoxError> {
-        self.nodes.iter_mut().chain(&mut self.gateway).chain(&mut self.admin).try_for_each(Member::launch)?;
+        self.members().try_for_each(Member::launch)?;
         self.wait_ready().map(|()| self)
     }
 
     /// Waits until every server is ready and there is a leader.
     pub fn wait_ready(&mut self) -> Result<(), BoxError> {
-        for member in self.nodes.iter_mut().chain(&mut self.gateway).chain(&mut self.admin) {
-            member.wait_until(|endpoint| is_ready(self.system, &self.operator, endpoint))?;
+        let (system, operator) = (self.system, self.operator.clone());
+        for member in self.members() {
+            member.wait_until(|endpoint| is_ready(system, &operator, endpoint))?;
         }
         self.leader().map(|_| ())
     }
@@ -290,10 +315,14 @@ impl Cluster {
         self.nodes.iter().map(|node| node.http).collect()
     }
 
-    /// Returns the process IDs of the nodes, and optionally that of the gateway.
+    /// Returns all gateways.
+    pub fn gateways(&self) -> impl Iterator<Item = &Member> {
+        self.gateway.iter().chain(&self.more_gateways)
+    }
+
+    /// Returns the process IDs of the nodes, and optionally those of the gateways.
     pub fn pids(&self, with_gateway: bool) -> Vec<u32> {
-        let gateway = self.gateway.iter().filter(|_| with_gateway);
-        self.nodes.iter().chain(gateway).map(Member::pid).collect()
+        self.nodes.iter().chain(self.gateways().filter(|_| with_gateway)).map(Member::pid).collect()
     }
 }
 

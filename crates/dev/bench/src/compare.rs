@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use crate::busiest::ThreadTimes;
 use crate::cluster::{Cluster, Programs, System};
 use crate::error::BoxError;
 use crate::gap::{self, Failover, LeaderFault};
@@ -187,7 +188,12 @@ fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> 
     let length = Length::Timed { warm_up: settings.warm_up, duration: settings.duration };
     let pids = cluster.pids(case.route == Route::Gateway);
     let running = load::start(plan(settings, target, case.connections, put_percent, length))?;
+    let is_scatter = matches!(case.system, System::Scatter | System::ScatterLease);
+    let nodes = if is_scatter { cluster.pids(false) } else { Vec::new() };
+    interrupt::sleep_until(running.window().from)?;
+    let before = ThreadTimes::read(&nodes)?;
     let (servers, generator) = cpu_during(running.window(), &pids)?;
+    let threads = ThreadTimes::read(&nodes)?.since(&before);
     let summary = running.finish()?.summary(settings.duration);
     let Some(latency) = summary.of(case.op).cloned() else {
         return Err(format!("{case}: no operation succeeded: {:?}", summary.errors).into());
@@ -198,6 +204,7 @@ fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> 
         case,
         server_cpu_us: each(servers),
         generator_cpu_us: each(generator),
+        busiest: threads.busiest(latency.operations),
         latency,
         errors: summary.errors,
     })

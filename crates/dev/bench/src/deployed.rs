@@ -7,7 +7,7 @@ mod layout;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Programs, System};
+use crate::cluster::{Cluster, Programs, Setup, System};
 use crate::compare::{self, Settings};
 use crate::error::BoxError;
 use crate::groups::setup::{node_ids, operator};
@@ -76,7 +76,7 @@ pub fn run(options: &DeployedOptions, programs: &Programs, dir: &Path) -> Result
     eprintln!("starting etcd");
     let etcd = clusters::start_etcd(&files, programs, &dir.join("etcd"))?;
     eprintln!("starting scatter with {GROUPS} groups");
-    let scatter = clusters::start_scatter(&files, programs, &dir.join("scatter"))?;
+    let scatter = clusters::start_scatter(Setup::default(), &files, programs, &dir.join("scatter"))?;
     let (admin, nodes) = (operator(&scatter)?, node_ids(&scatter)?);
     admin.split_evenly(GROUPS, &nodes)?;
     let both = [etcd, scatter];
@@ -99,8 +99,14 @@ pub fn run(options: &DeployedOptions, programs: &Programs, dir: &Path) -> Result
 
 /// Starts Scatter with its groups, but without etcd.
 pub(crate) fn start_alone(programs: &Programs, dir: &Path) -> Result<Cluster, BoxError> {
-    let cluster = clusters::start_scatter(&Files::create(&dir.join("security"))?, programs, &dir.join("scatter"))?;
-    operator(&cluster)?.split_evenly(GROUPS, &node_ids(&cluster)?)?;
+    start_with(Setup::default(), GROUPS, programs, dir)
+}
+
+/// Starts Scatter with the further options of `base`, and with `groups` equal groups.
+pub(crate) fn start_with(base: Setup, groups: usize, programs: &Programs, dir: &Path) -> Result<Cluster, BoxError> {
+    let files = Files::create(&dir.join("security"))?;
+    let cluster = clusters::start_scatter(base, &files, programs, &dir.join("scatter"))?;
+    operator(&cluster)?.split_evenly(groups, &node_ids(&cluster)?)?;
     Ok(cluster)
 }
 

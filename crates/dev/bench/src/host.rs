@@ -27,6 +27,9 @@ pub struct Provenance {
     pub date: String,
     /// The commit that the measured node reports.
     pub commit: String,
+    /// The kind of build that is measured.
+    #[serde(default)]
+    pub build: String,
     /// CPU model, core count, memory and kernel version.
     pub machine: String,
     /// File system of the data directory.
@@ -60,6 +63,7 @@ impl Provenance {
             command: tables.command(),
             date: output_of("date", &["-u", "+%Y-%m-%d %H:%M UTC"]),
             commit,
+            build: programs.build().to_owned(),
             machine: machine(),
             // Use `df` to get the file system type, because the magic number from `statfs` does not distinguish ext4
             // from ext2.
@@ -78,11 +82,12 @@ impl Provenance {
         let (median, tail) = self.synced_append_ms;
         let peer = self.etcd.iter().map(|etcd| format!("- Peer: {etcd}.\n"));
         format!(
-            "- Command: `{}`\n- Date: {}, commit {}.\n- Host: {}, {}.\n  \
+            "- Command: `{}`\n- Date: {}, commit {}, {}.\n- Host: {}, {}.\n  \
              fsync {median:.2} ms (p99 {tail:.2} ms), CPUs {:.0} % idle before the run.\n{}- Load: {}\n",
             self.command,
             self.date,
             self.commit,
+            self.build,
             self.machine,
             self.file_system,
             self.idle_percent,
@@ -91,10 +96,11 @@ impl Provenance {
         )
     }
 
-    /// Renders the command, date, commit, host, idle share and etcd's version as CSV fields.
+    /// Renders the command, date, commit with its build, host, idle share and etcd's version as CSV fields.
     pub fn csv(&self) -> String {
         let (idle, etcd) = (format!("{:.0} %", self.idle_percent), self.etcd.clone().unwrap_or_default());
-        let fields = [&self.command, &self.date, &self.commit, &self.machine, &idle, &etcd];
+        let commit = format!("{}, {}", self.commit, self.build);
+        let fields = [&self.command, &self.date, &commit, &self.machine, &idle, &etcd];
         fields.map(|field| format!("\"{}\"", field.replace('"', "\"\""))).join(",")
     }
 }
@@ -187,5 +193,12 @@ mod tests {
         assert_eq!(facts.etcd.as_deref(), Some("unknown"));
         let text = facts.markdown();
         assert!(text.contains("`the \"command\"`") && text.contains("the load"), "{text}");
+        assert!(text.contains("commit unknown, release build.\n"), "{text}");
+
+        std::fs::write(dir.path().join("profile.profdata"), "").unwrap();
+        let facts = Provenance::gather(&tables, &programs, String::new(), None, dir.path()).unwrap();
+        for text in [facts.markdown(), facts.csv()] {
+            assert!(text.contains("unknown, profile-guided release build"), "{text}");
+        }
     }
 }

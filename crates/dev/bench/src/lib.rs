@@ -7,11 +7,13 @@
 //!   [`transactions`], [`coordination`], [`consul`], [`field`], [`sites`], [`quotas`], [`chirp`] and [`paper`]
 //!   implement those subcommands.
 //! - [`deployed`] repeats the rounds of [`compare`] with TLS, tokens and eight groups.
+//! - [`threads`] emulates a large host with a CPU quota for each thread.
 //! - [`release`] alternates the last release and this one.
 
 pub mod affinity;
 pub mod backup;
 pub mod batches;
+pub mod busiest;
 pub mod chirp;
 pub mod cli;
 pub mod client_load;
@@ -50,5 +52,6 @@ pub mod sites;
 pub mod socket;
 mod steady;
 pub mod table;
+pub mod threads;
 pub mod transactions;
 pub mod workload;

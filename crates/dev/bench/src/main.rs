@@ -17,7 +17,7 @@ use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
     backup, batches, chirp, compare, consul, coordination, deployed, field, floor, full, groups, host, interrupt, load,
-    neighbours, options, paper, process, quotas, release, scale, scans, security, sites, transactions,
+    neighbours, options, paper, process, quotas, release, scale, scans, security, sites, threads, transactions,
 };
 
 fn main() -> ExitCode {
@@ -33,6 +33,7 @@ fn main() -> ExitCode {
         Command::Full(options) => run_full(&options),
         Command::Security(options) => run_security(&options),
         Command::Scale(options) => run_scale(&options),
+        Command::Threads(options) => run_threads(&options),
         Command::Neighbours(options) => run_neighbours(&options),
         Command::Quotas(options) => run_quotas(&options),
         Command::Field(options) => run_field(&options),
@@ -304,6 +305,12 @@ fn run_scale(options: &scale::ScaleOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let (programs, dir) = prepare(&options.paths)?;
     scale::run(options, &programs, dir.path())
+}
+
+fn run_threads(options: &threads::ThreadsOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    threads::run(options, &programs, dir.path())
 }
 
 fn run_scans(options: &ScansOptions) -> Result<(), BoxError> {

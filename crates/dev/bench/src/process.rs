@@ -1,7 +1,7 @@
 //! Reads the resource usage of processes.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::error::BoxError;
@@ -44,14 +44,33 @@ pub(crate) fn wait_idle(pids: &[u32], limit: Duration) -> Result<Option<Duration
     Ok(None)
 }
 
+/// A thread and the CPU time that it has used.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Thread {
+    /// The thread's ID, which is unique on the host.
+    pub id: u32,
+    /// The thread's name, which the kernel truncates to 15 bytes.
+    pub name: String,
+    /// User and system CPU time.
+    pub time: Duration,
+}
+
+/// Returns the live threads of a process.
+pub fn threads(pid: u32) -> io::Result<Vec<Thread>> {
+    let thread = |entry: std::fs::DirEntry| {
+        let read = |file| std::fs::read_to_string(entry.path().join(file)).ok();
+        Some(Thread {
+            id: entry.file_name().to_str()?.parse().ok()?,
+            name: read("comm")?.trim_end().to_owned(),
+            time: Duration::from_nanos(read("schedstat")?.split(' ').next()?.parse().ok()?),
+        })
+    };
+    Ok(std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(thread).collect())
+}
+
 /// Returns the CPU time of the live threads whose names satisfy `counts`.
 pub fn thread_time(pid: u32, counts: impl Fn(&str) -> bool) -> io::Result<Duration> {
-    let time = |thread: PathBuf| {
-        let read = |file| std::fs::read_to_string(thread.join(file)).ok();
-        read("comm").filter(|name| counts(name.trim_end()))?;
-        read("schedstat")?.split(' ').next()?.parse().ok().map(Duration::from_nanos)
-    };
-    Ok(std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(|thread| time(thread.path())).sum())
+    Ok(threads(pid)?.iter().filter(|thread| counts(&thread.name)).map(|thread| thread.time).sum())
 }
 
 /// Returns the bytes that a process has written to disk.

@@ -72,9 +72,7 @@ struct Case {
 /// Measures both releases and prints the results. Fails if a case has become slower or has too few valid rounds.
 pub fn run(options: &ReleaseOptions, programs: &Programs, dir: &Path) -> Result<(), BoxError> {
     let releases = [Programs { scatter: options.against.clone(), ..programs.clone() }, programs.clone()];
-    if let Some(missing) = releases.iter().flat_map(Programs::measured).find(|program| !program.is_file()) {
-        return Err(format!("{} does not exist", missing.display()).into());
-    }
+    releases.iter().try_for_each(Programs::check_present)?;
     if options.parts.contains(&Part::ScaleOut) {
         scale::check_host()?;
     }

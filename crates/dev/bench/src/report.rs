@@ -6,6 +6,7 @@ use std::fmt;
 use scatter_figure::with_commas;
 use serde::{Deserialize, Serialize};
 
+use crate::busiest::{self, Busiest};
 use crate::cluster::System;
 use crate::gap::{Failover, LeaderFault};
 use crate::host::Provenance;
@@ -76,6 +77,8 @@ pub struct Run {
     pub server_cpu_us: f64,
     /// CPU time of the load generator, in microseconds per operation.
     pub generator_cpu_us: f64,
+    /// The busiest thread of any node. Only Scatter has one, because etcd's goroutines move between threads.
+    pub busiest: Option<Busiest>,
     /// Failed attempts by kind.
     pub errors: BTreeMap<String, u64>,
 }
@@ -92,6 +95,9 @@ impl fmt::Display for Run {
             self.server_cpu_us,
             self.generator_cpu_us
         )?;
+        if let Some(busiest) = &self.busiest {
+            write!(out, ", busiest thread {busiest}")?;
+        }
         if !self.errors.is_empty() {
             write!(out, ", failures {:?}", self.errors)?;
         }
@@ -142,6 +148,11 @@ fn rounds_of(runs: &[Run]) -> Vec<usize> {
     rounds.sort_unstable();
     rounds.dedup();
     rounds
+}
+
+/// Renders the busiest thread in each round's fastest run that satisfies `matches`.
+fn busiest_cell(runs: &[Run], matches: impl Fn(&Case) -> bool) -> String {
+    busiest::cell(rounds_of(runs).into_iter().filter_map(|round| best(runs, round, &matches)?.busiest.as_ref()))
 }
 
 /// Divides Scatter's `metric` by etcd's in each round, and summarises these ratios. Each ratio compares the round's
@@ -202,6 +213,8 @@ fn gateway_table(runs: &[Run]) -> String {
             });
             table.row([format!("{op} {name}"), scatter, etcd, cell(ratio(runs, metric, of(System::Scatter)))]);
         }
+        let busiest = busiest_cell(runs, of(System::Scatter));
+        table.row([format!("{op} busiest node thread, µs"), busiest, String::new(), String::new()]);
     }
     table.text()
 }
@@ -228,6 +241,8 @@ fn main_table(runs: &[Run], gaps: &[Failover]) -> String {
         let name = if op == Op::Put { "Writes" } else { "Linearizable reads" };
         let ratio = cell(ratio(runs, RATE, direct(System::Scatter)));
         table.row([format!("{name}/s, {connections} in flight"), scatter, etcd, ratio]);
+        let busiest = busiest_cell(runs, direct(System::Scatter));
+        table.row([format!("Busiest node thread, µs per {op}"), busiest, String::new(), String::new()]);
     }
     for loss in BTreeSet::from_iter(gaps.iter().map(|gap| gap.loss)) {
         let [scatter, etcd] = SYSTEMS.map(|system| {
@@ -240,7 +255,8 @@ fn main_table(runs: &[Run], gaps: &[Failover]) -> String {
 }
 
 fn round_table(runs: &[Run]) -> String {
-    let mut table = Table::new(&["round", "connections", "operation", "system", "ops/s", "generator CPU µs/op"]);
+    let mut table =
+        Table::new(&["round", "connections", "operation", "system", "ops/s", busiest::COLUMN, "generator CPU µs/op"]);
     for run @ Run { round, case, generator_cpu_us, .. } in runs {
         table.row([
             (round + 1).to_string(),
@@ -248,6 +264,7 @@ fn round_table(runs: &[Run]) -> String {
             case.op.to_string(),
             case.label(),
             with_commas(RATE(run)),
+            busiest::cell(&run.busiest),
             format!("{generator_cpu_us:.1}"),
         ]);
     }
@@ -285,8 +302,17 @@ fn case_table(runs: &[Run]) -> String {
     for run in runs {
         cases.entry(run.case).or_default().push(run);
     }
-    let mut table =
-        Table::new(&["connections", "operation", "system", "ops/s", "p50 ms", "p99 ms", "server CPU µs/op", "failed"]);
+    let mut table = Table::new(&[
+        "connections",
+        "operation",
+        "system",
+        "ops/s",
+        "p50 ms",
+        "p99 ms",
+        "server CPU µs/op",
+        busiest::COLUMN,
+        "failed",
+    ]);
     for (case, runs) in cases {
         let median = |metric: Metric| spread(runs.iter().copied().map(metric)).map_or(0.0, |values| values.median);
         table.row([
@@ -297,6 +323,7 @@ fn case_table(runs: &[Run]) -> String {
             milliseconds(median(P50)),
             milliseconds(median(P99)),
             format!("{:.1}", median(|run| run.server_cpu_us)),
+            busiest::cell(runs.iter().flat_map(|run| &run.busiest)),
             runs.iter().flat_map(|run| run.errors.values()).sum::<u64>().to_string(),
         ]);
     }
@@ -361,7 +388,9 @@ mod tests {
             max_us: 5e6 / rate,
         };
         let case = Case { connections, op, system, route };
-        Run { round, case, latency, server_cpu_us: 2e5 / rate, generator_cpu_us: 4.0, errors: BTreeMap::new() }
+        let busiest = (system == System::Scatter).then(|| Busiest { name: "consensus".into(), cpu_us: 1e5 / rate });
+        let errors = BTreeMap::new();
+        Run { round, case, latency, server_cpu_us: 2e5 / rate, generator_cpu_us: 4.0, busiest, errors }
     }
 
     #[test]
@@ -378,6 +407,8 @@ mod tests {
         let gap = |seconds| Failover { system: System::Etcd, loss: LeaderFault::Kill, seconds, resumed: true };
         let table = main_table(&runs, &[1.0, 6.0, 2.0].map(gap));
         assert!(table.contains("| 25,000 (12,500–50,000) | 5,000 (2,500–10,000) | 5.00 (5.00–5.00) |"), "{table}");
+        assert!(table.contains("| Busiest node thread, µs per PUT | 4.0 (`consensus`) |"), "{table}");
+        assert!(case_table(&runs).contains("| 8.0 | 4.0 (`consensus`) | 0 |"));
         assert!(table.contains("killed leader, s | – | 2.00 (1.00–6.00) |"), "{table}");
         let table = ratio_table(&runs);
         assert!(table.contains("| 64 | PUT | ops/s | 5.00 (5.00–5.00) | 2.90 (2.90–2.90) |"), "{table}");
@@ -395,6 +426,7 @@ mod tests {
             "| GET per second | 2,000 (2,000–2,000) | 1,000 (1,000–1,000) | 2.00 (2.00–2.00) |",
             "| GET p99, ms | 1.50 (1.50–1.50) | 3.00 (3.00–3.00) | 0.50 (0.50–0.50) |",
             "| GET server CPU, µs | 100 (100–100) | 200 (200–200) | 0.50 (0.50–0.50) |",
+            "| GET busiest node thread, µs | 50.0 (`consensus`) |",
         ] {
             assert!(table.contains(row), "{table}");
         }

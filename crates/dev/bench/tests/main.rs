@@ -3,3 +3,4 @@
 mod floor;
 mod publication;
 mod recorder;
+mod threads;

@@ -11,7 +11,8 @@ fn a_modified_tree_is_refused_before_anything_is_measured() {
     }
     assert!(Command::new("git").args(["init", "--quiet"]).current_dir(&tree).status().unwrap().success());
     let subcommands = "compare,groups,scans,full,security,neighbours,transactions,backup,consul,conditions,\
-                       follow,snapshots,coordination --only=locks,deployed,paper scaling,field,scale,sites,quotas";
+                       follow,snapshots,coordination --only=locks,deployed,paper scaling,field,scale,sites,quotas,\
+                       threads";
     for words in subcommands.split(',') {
         let mut bench = Command::new(env!("CARGO_BIN_EXE_scatter-bench"));
         let output = bench.args(words.split(' ')).arg("--write=docs/page.md").current_dir(&tree).output().unwrap();

@@ -22,8 +22,9 @@ use crate::workload::{KEY_PREFIX, key_text};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts Scatter with a gateway and an admin server. Replaces the auth file of `files`.
-pub(super) fn start_scatter(files: &Files, programs: &Programs, dir: &Path) -> Result<Cluster, BoxError> {
+/// Starts Scatter with a gateway and an admin server, and with the further options of `base`. Replaces the auth file of
+/// `files`.
+pub(super) fn start_scatter(base: Setup, files: &Files, programs: &Programs, dir: &Path) -> Result<Cluster, BoxError> {
     let [(operator, operator_line), (user, user_line)] = [90; 2].map(token::generate);
     let roles = format!(
         "role.operator = {{ status = true, orders = ['*'] }}\n\
@@ -33,11 +34,11 @@ pub(super) fn start_scatter(files: &Files, programs: &Programs, dir: &Path) -> R
     );
     std::fs::write(files.dir.join("auth.toml"), roles)?;
     let setup = Setup {
-        settings: policies_off().collect(),
+        settings: policies_off().chain(base.settings).collect(),
         common_settings: files.settings(&["tls.peers=require", "tls.http=require", "auth.mode=on"]),
         admin: true,
         operator: over_tls(files, Some(operator)),
-        ..Setup::default()
+        ..base
     };
     Ok(Cluster { user: over_tls(files, Some(user)), ..Cluster::start_with(&setup, programs, dir)?.0 })
 }
