@@ -7,12 +7,14 @@
 //!   [`transactions`], [`coordination`], [`consul`], [`field`], [`sites`], [`quotas`], [`chirp`] and [`paper`]
 //!   implement those subcommands.
 //! - [`deployed`] repeats the rounds of [`compare`] with TLS, tokens and eight groups.
+//! - [`threads`] emulates a large host with a CPU quota for each thread.
 //! - [`release`] alternates the last release and this one.
 //! - [`train`] generates the load for profile-guided optimisation.
 
 pub mod affinity;
 pub mod backup;
 pub mod batches;
+pub mod busiest;
 pub mod chirp;
 pub mod cli;
 pub mod client_load;
@@ -51,6 +53,7 @@ pub mod sites;
 pub mod socket;
 mod steady;
 pub mod table;
+pub mod threads;
 pub mod train;
 pub mod transactions;
 pub mod workload;
