@@ -28,7 +28,7 @@ async fn leader_is_polled_until_it_has_counted_and_followers_stand_by() {
     queries.sort_by_key(|(node, _)| *node);
     let expected = [(1, Purpose::Quota), (1, Purpose::Quota), (2, Purpose::Standby), (3, Purpose::Standby)];
     assert_eq!(queries, expected.map(|(node, purpose)| (NodeId(node), purpose)));
-    assert!(matches!(client.usage(b"a", None).await, Err(UsageError::Invalid(_))));
+    assert!(matches!(client.usage(b"a", None).await, Err(UsageError::Invalid { .. })));
 }
 
 #[tokio::test]
@@ -49,6 +49,6 @@ async fn group_without_an_upgraded_voter_is_unsupported() {
     cluster.demote_to_learner(NodeId(3));
     cluster.old_nodes.lock().extend([NodeId(1), NodeId(2)]);
     let client = connect(&cluster).await;
-    assert_eq!(client.usage(b"a/", None).await, Err(UsageError::Unsupported));
-    assert_eq!(client.largest_partitions(b"", 1, None).await, Err(UsageError::Unsupported));
+    assert!(matches!(client.usage(b"a/", None).await, Err(UsageError::Unsupported { .. })));
+    assert!(matches!(client.largest_partitions(b"", 1, None).await, Err(UsageError::Unsupported { .. })));
 }

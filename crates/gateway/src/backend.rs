@@ -341,10 +341,10 @@ fn record_query(request: &RecordRequest) -> Option<(RecordQuery, Instant)> {
 
 fn usage_failure(error: UsageError) -> Failure {
     let reason = match error {
-        UsageError::Invalid(_) => Reason::Malformed,
-        UsageError::Counting => Reason::Unavailable,
-        UsageError::Unsupported => Reason::UpgradeIncomplete,
-        UsageError::Failed { reason } => return refused(reason),
+        UsageError::Invalid { .. } => Reason::Malformed,
+        UsageError::Counting { .. } => Reason::Unavailable,
+        UsageError::Unsupported { .. } => Reason::UpgradeIncomplete,
+        UsageError::Failed { reason, .. } => return refused(reason),
         _ => Reason::Internal,
     };
     Failure::rejected(reason, error.to_string())

@@ -42,16 +42,23 @@ pub struct Usage {
 #[non_exhaustive]
 pub enum UsageError {
     /// An argument is invalid.
-    #[error("{0}")]
-    Invalid(String),
+    #[error("{message}")]
+    #[non_exhaustive]
+    Invalid {
+        /// The rule that the argument breaks.
+        message: String,
+    },
     /// The timeout passed during the first count of a group's data. The count continues, so a retry can succeed.
     #[error("a node is still counting; try again later")]
+    #[non_exhaustive]
     Counting,
     /// No voter of one of the groups supports the request.
     #[error("all voters of a group run a release that cannot measure usage; upgrade them")]
+    #[non_exhaustive]
     Unsupported,
     /// A group did not answer.
     #[error("{reason}")]
+    #[non_exhaustive]
     Failed {
         /// The cause, according to the last attempt.
         reason: Reason,
@@ -82,7 +89,7 @@ impl Client {
     }
 
     async fn measure(&self, prefix: &[u8], purpose: Purpose, timeout: Option<Duration>) -> Result<Usage, UsageError> {
-        let prefix = Prefix::new(prefix).map_err(|error| UsageError::Invalid(error.to_string()))?;
+        let prefix = Prefix::new(prefix).map_err(|error| UsageError::Invalid { message: error.to_string() })?;
         let deadline = self.deadline(timeout);
         let ask = |at| self.share_of_prefix(UsageQuery { prefix: prefix.clone(), at, purpose }, deadline);
         let (Totals { keys, bytes }, is_exact) = sum(&self.ask_all(&prefix.span(), deadline, ask).await?);
@@ -123,7 +130,8 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Vec<PartitionUsage>, UsageError> {
         if starts_with.len() > MAX_NAME_BYTES {
-            return Err(UsageError::Invalid(format!("the start of a name may have at most {MAX_NAME_BYTES} bytes")));
+            let message = format!("the start of a name may have at most {MAX_NAME_BYTES} bytes");
+            return Err(UsageError::Invalid { message });
         }
         let _permit = self.admit_read()?;
         let (starts_with, limit) = (Bytes::copy_from_slice(starts_with), limit.clamp(1, MAX_LISTED));
