@@ -76,12 +76,17 @@ pub(crate) const BOOT_BITS: u32 = 44;
 /// The value of `BOOT_BITS` in releases that support only feature level 1.
 pub(crate) const FIRST_BOOT_BITS: u32 = 32;
 
+/// Returns [`NodeRecord::numbers_after`] for any node's boot counter.
+pub(crate) const fn numbers_after(boot: u64) -> u64 {
+    boot << BOOT_BITS
+}
+
 impl NodeRecord {
     /// Returns the starting value for counters that must be unique across restarts. The value is above all numbers that
     /// earlier boots used.
     #[must_use]
     pub const fn numbers_after(&self) -> u64 {
-        self.boot << BOOT_BITS
+        numbers_after(self.boot)
     }
 }
 

@@ -3,6 +3,8 @@
 //! Messages may be lost, duplicated, delayed and reordered. Every message between replicas names the group, node and
 //! incarnation of both ends.
 
+pub mod legacy;
+
 use crate::durable::{Binding, PeerRecord};
 use crate::entry::{DiskSpace, Entry};
 use crate::group::Configuration;
@@ -54,6 +56,29 @@ pub struct AcceptedEntry {
 
 codec_struct!(AcceptedEntry { slot, ballot, entry });
 
+/// A follower's cumulative acknowledgement. Every entry up to `through` is fsynced, and is either decided or accepted
+/// in this ballot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ack {
+    /// The leader's ballot.
+    pub ballot: Ballot,
+    /// The send time of the last `Accept`, echoed back to the leader. The leader uses it to tell which ReadIndex rounds
+    /// this reply confirms, and as the start time of the granted lease.
+    pub sent_at: Instant,
+    /// The granted lease, in nanoseconds; zero for none.
+    pub lease_nanos: u64,
+    /// The slot up to which the follower's log is contiguous and fsynced.
+    pub through: Slot,
+    /// The slot from which the leader must resend, if the follower has found a gap.
+    pub resend_from: Option<Slot>,
+    /// The last applied slot that the follower could restore after a crash.
+    pub applied: Slot,
+    /// The highest feature level that the follower supports.
+    pub level: FeatureLevel,
+}
+
+codec_struct!(Ack { ballot, sent_at, lease_nanos, through, resend_from, applied, level });
+
 /// A snapshot chunk with its position in the snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotPiece {
@@ -74,7 +99,8 @@ codec_struct!(SnapshotPiece { snapshot, slot, cursor, after, chunk });
 /// A message between two replicas of one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
-    /// Asks whether the voter would promise a ballot. This message changes no state.
+    /// Asks whether the voter would promise a ballot. This message changes no durable state. A
+    /// candidate repeats it while promises are arriving, which postpones the campaigns of those who have promised.
     PreVote {
         /// The ballot that the candidate would use.
         ballot: Ballot,
@@ -151,27 +177,22 @@ pub enum Message {
         /// means that there are no such entries.
         use_reserve_through: Slot,
     },
-    /// Phase 2b: a cumulative acknowledgement. Every entry up to `through` is fsynced, and is either decided or
-    /// accepted in this ballot.
+    /// Phase 2b: acknowledges entries and heartbeats.
     Accepted {
-        /// The leader's ballot.
-        ballot: Ballot,
-        /// The send time of the last `Accept`, echoed back to the leader. The leader uses it to tell which ReadIndex
-        /// rounds this reply confirms, and as the start time of the granted lease.
-        sent_at: Instant,
-        /// The granted lease, in nanoseconds; zero for none.
-        lease_nanos: u64,
-        /// The slot up to which the follower's log is contiguous and fsynced.
-        through: Slot,
-        /// The slot from which the leader must resend, if the follower has found a gap.
-        resend_from: Option<Slot>,
-        /// The last applied slot that the follower could restore after a crash.
-        applied: Slot,
-        /// The highest feature level that the follower supports.
-        level: FeatureLevel,
-        /// The number of the follower's current freshness request, for bounded-staleness reads. A quarantined
-        /// follower sends [`crate::durable::NodeRecord::numbers_after`] instead.
+        /// The acknowledgement.
+        ack: Ack,
+        /// The number of the follower's current freshness request, for bounded-staleness reads.
         freshness_request: u64,
+        /// The free space of the follower's disk.
+        disk_space: DiskSpace,
+    },
+    /// Replaces `Accepted` while the follower is quarantined, and therefore serves no reads. One message carries both
+    /// facts, so that the leader cannot count the acknowledgement without learning of the quarantine.
+    QuarantinedAccepted {
+        /// The acknowledgement.
+        ack: Ack,
+        /// The follower's boot counter.
+        boot: u64,
         /// The free space of the follower's disk.
         disk_space: DiskSpace,
     },
@@ -209,6 +230,13 @@ pub enum Message {
         /// their data. A receiver that has not applied a split must therefore obtain that child group's data before it
         /// installs the snapshot.
         children: Vec<(GroupId, Slot)>,
+    },
+    /// Reports that the sender has no disk space for a snapshot. It goes to the snapshot's source and to the leader.
+    SnapshotDeclined {
+        /// The snapshot that the recipient may unpin; `None` if the sender is fetching none from it.
+        snapshot: Option<u64>,
+        /// The estimated disk space of the copy.
+        needed_bytes: u64,
     },
     /// Instructs the target of a leadership transfer to campaign at once (Raft's TimeoutNow).
     TransferLeader {
@@ -259,7 +287,7 @@ codec_enum!(Message {
     4 => Promise { ballot, decided, truncated, accepted },
     5 => Refuse { ballot, refusal, promised, decided },
     6 => Accept { ballot, sent_at, lease_nanos, first, entries, decided, freshness_reply, use_reserve_through },
-    7 => Accepted { ballot, sent_at, lease_nanos, through, resend_from, applied, level, freshness_request, disk_space },
+    7 => Accepted { ack, freshness_request, disk_space },
     8 => CatchUp { first },
     9 => Decided { first, entries, decided },
     10 => Truncated { through },
@@ -271,7 +299,20 @@ codec_enum!(Message {
     16 => Merged { decided },
     17 => ReadIndex { ballot, number, reads },
     18 => ReadIndexReply { ballot, number, slot },
+    19 => QuarantinedAccepted { ack, boot, disk_space },
+    20 => SnapshotDeclined { snapshot, needed_bytes },
 });
+
+impl Message {
+    /// Returns the acknowledgement of an `Accepted` or a `QuarantinedAccepted`.
+    #[must_use]
+    pub const fn ack(&self) -> Option<&Ack> {
+        match self {
+            Self::Accepted { ack, .. } | Self::QuarantinedAccepted { ack, .. } => Some(ack),
+            _ => None,
+        }
+    }
+}
 
 /// A message with its sender and recipient.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -20,13 +20,13 @@ pub(crate) use state::ReplicaState;
 use crate::codec::Decode;
 use crate::durable::MergeTarget;
 use crate::effects::{Apply, Refused, Reply};
-use crate::entry::{Entry, EntryKind};
+use crate::entry::{DiskSpace, Entry, EntryKind};
 use crate::group::Configuration;
 use crate::input::ApplyReport;
-use crate::message::Message;
+use crate::message::{Ack, Message};
 use crate::ops::recovery::Recovery;
 use crate::paxos::election::{Candidate, Follower};
-use crate::paxos::leader::{Leader, Leading};
+use crate::paxos::leader::{Leader, Leading, MemberState};
 use crate::paxos::retirement::Retired;
 use crate::planted::{self, Bug, OrBug};
 use crate::time::Instant;
@@ -148,32 +148,11 @@ impl Replica {
                 };
                 self.on_accept(from, accept, cx);
             }
-            Message::Accepted {
-                ballot,
-                sent_at,
-                lease_nanos,
-                through,
-                resend_from,
-                applied,
-                level,
-                freshness_request,
-                disk_space,
-            } => {
-                use crate::paxos::leader::Accepted;
-                let accepted = Accepted {
-                    ballot,
-                    sent_at,
-                    lease_nanos,
-                    through,
-                    resend_from,
-                    applied,
-                    level,
-                    freshness_request,
-                    disk_space,
-                };
-                if self.leading().is_some_and(|mut leading| leading.on_accepted(from, accepted, cx)) {
-                    self.try_decide(cx);
-                }
+            Message::Accepted { ack, freshness_request, disk_space } => {
+                self.on_ack(from, ack, MemberState::Serving { freshness_request }, disk_space, cx);
+            }
+            Message::QuarantinedAccepted { ack, boot, disk_space } => {
+                self.on_ack(from, ack, MemberState::Quarantined { boot }, disk_space, cx);
             }
             Message::CatchUp { first } => self.on_catch_up(from, first, cx),
             Message::Decided { first, entries, decided } => self.on_decided(from, first, entries, decided, cx),
@@ -183,6 +162,9 @@ impl Replica {
                 if !self.state.awaits_children(from, piece.slot, &children, cx) {
                     self.state.on_snapshot_chunk(from, piece, cx);
                 }
+            }
+            Message::SnapshotDeclined { snapshot, needed_bytes } => {
+                self.on_snapshot_declined(from, snapshot, needed_bytes, cx);
             }
             Message::TransferLeader { ticket } => self.on_transfer_leader(from, ticket, cx),
             Message::AskMembership { configuration } => self.on_ask_membership(from, configuration, cx),
@@ -194,6 +176,12 @@ impl Replica {
             Message::ReadIndexReply { ballot, number: freshness_request, slot } => {
                 self.on_read_index_reply(ballot, freshness_request, slot, cx)
             }
+        }
+    }
+
+    fn on_ack(&mut self, from: ReplicaName, ack: Ack, member: MemberState, space: DiskSpace, cx: &mut Context<'_>) {
+        if self.leading().is_some_and(|mut leading| leading.on_accepted(from, ack, member, space, cx)) {
+            self.try_decide(cx);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Property tests of the wire and disk formats: values round-trip, and invalid input never causes a panic.
 
 mod between_groups;
+mod legacy;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::collection::vec;
@@ -13,7 +14,7 @@ use scatter_core::group::{Configuration, Correction, GroupState, Link, Member, R
 use scatter_core::heartbeats::HeartbeatGroup;
 use scatter_core::lineage::{Account, Hold, Progress, Standing};
 use scatter_core::message::{
-    AcceptedEntry, Envelope, Hello, HelloError, Message, PeerMessage, Refusal, SnapshotPiece, Ticket,
+    AcceptedEntry, Ack, Envelope, Hello, HelloError, Message, PeerMessage, Refusal, SnapshotPiece, Ticket,
 };
 use scatter_core::ops::messages::GroupEnvelope;
 use scatter_core::ops::{Begin, Decide, OperationId, OutboxItem, Pending, Prepare, Resolve, SealedRange, Split};
@@ -128,7 +129,7 @@ fn election() -> impl Strategy<Value = Message> {
 fn stream() -> impl Strategy<Value = Message> {
     let accept = (ballot(), any::<(u64, u64)>(), slot(), vec(entry(), 0..4), slot(), (any::<u64>(), slot()));
     let disk_space = prop_oneof![Just(DiskSpace::Reserve), Just(DiskSpace::Removals), Just(DiskSpace::Enough)];
-    let status = (any::<u16>(), any::<u64>(), disk_space);
+    let status = (any::<u16>(), any::<(u64, bool)>(), disk_space);
     let accepted = (ballot(), any::<(u64, u64)>(), slot(), option::of(slot()), slot(), status);
     prop_oneof![
         accept.prop_map(
@@ -146,17 +147,12 @@ fn stream() -> impl Strategy<Value = Message> {
             }
         ),
         accepted.prop_map(
-            |(ballot, (stamp, lease_nanos), through, resend_from, applied, (level, freshness_request, disk_space))| {
-                Message::Accepted {
-                    ballot,
-                    sent_at: Instant(stamp),
-                    lease_nanos,
-                    through,
-                    resend_from,
-                    applied,
-                    level: FeatureLevel(level),
-                    freshness_request,
-                    disk_space,
+            |(ballot, (stamp, lease_nanos), through, resend_from, applied, (level, state, disk_space))| {
+                let (sent_at, level) = (Instant(stamp), FeatureLevel(level));
+                let ack = Ack { ballot, sent_at, lease_nanos, through, resend_from, applied, level };
+                match state {
+                    (boot, true) => Message::QuarantinedAccepted { ack, boot, disk_space },
+                    (freshness_request, false) => Message::Accepted { ack, freshness_request, disk_space },
                 }
             }
         ),
@@ -178,6 +174,8 @@ fn stream() -> impl Strategy<Value = Message> {
         }),
         slot().prop_map(|through| Message::Truncated { through }),
         (any::<u64>(), option::of(bytes())).prop_map(|(snapshot, cursor)| Message::SnapshotPull { snapshot, cursor }),
+        any::<(Option<u64>, u64)>()
+            .prop_map(|(snapshot, needed_bytes)| Message::SnapshotDeclined { snapshot, needed_bytes }),
         (piece(), vec((any::<u64>().prop_map(GroupId), slot()), 0..3))
             .prop_map(|(piece, children)| Message::SnapshotChunk { piece, children }),
     ]

@@ -1,5 +1,6 @@
 //! Tests of snapshot transfers that are slow or do not fit, and of the writes during a rebuild.
 
+mod releases;
 mod windows;
 
 use crate::harness::network::{Fate, Rule};

@@ -24,7 +24,6 @@
 //! | 1, since f889bf5 | all messages not listed below |
 //! | 2, since d1cb03c | `ClientBody::Traced` and `ReplyBody::Timed`, for request tracing ([`trace`]) |
 //! | 3, since d1cb03c | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
-//! | 11 | `AdminRequest::LeaveReport` and `Reports` |
 //! | 4, since b409e51 | `ClientBody::MemberRead` and `MemberScan`; the hot and member variants of [`ReadSource`] |
 //! | 5, since bf853e8 | `ClientBody::Txn` and `ReplyBody::Txn`, for transactions |
 //! | 6, since edf31ea | `ClientBody::Cut` and `CutPage`, `ReplyBody::Cut` and `NoView`, for cuts |
@@ -33,6 +32,7 @@
 //! | 9 | extended handshakes and `Progress` between nodes; `IdempotencyFull`; `LookUpSessions`; feature level 8 |
 //! | 10 | `AdminRequest::GroupStatus`; [flows](flow) that declare a job |
 //! | 11 | the data connection between nodes; `ClientBody::Usage`, `Partitions` and `FindRecord`, and their replies |
+//! | 11 | `AdminRequest::LeaveReport` and `Reports`; `QuarantinedAccepted` and `SnapshotDeclined` between nodes |
 //!
 //! * [`frame`]: length-prefixed frames and their buffers.
 //! * [`hello`] and [`handshake`]: identification and version negotiation.

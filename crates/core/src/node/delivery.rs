@@ -12,7 +12,8 @@ use crate::time::Now;
 use crate::types::NodeId;
 
 impl Node {
-    pub(super) fn on_message(&mut self, now: Now, from: NodeId, message: PeerMessage, effects: &mut Effects) {
+    pub(super) fn on_message(&mut self, now: Now, from: NodeId, mut message: PeerMessage, effects: &mut Effects) {
+        message.upgrade();
         match message {
             PeerMessage::Bind { binding } => self.on_bind(from, binding, effects),
             PeerMessage::Bound { binding } => self.on_bound(from, &binding, effects),

@@ -12,7 +12,7 @@
 
 use crate::durable::Write;
 use crate::entry::Entry;
-use crate::message::{AcceptedEntry, Message, Refusal, Ticket};
+use crate::message::{AcceptedEntry, Ack, Message, Refusal, Ticket};
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
@@ -408,25 +408,25 @@ impl ReplicaState {
         }
         self.pending_ack = Some(Acknowledgement { due: false, resend_from: None, ..ack });
         self.unreported.take_if(|_| has_news);
-        // A quarantined replica serves no reads. It reports the quarantine with a number that no request has.
-        // The report lasts until the backlog is applied.
+        // The replica reports a quarantine until the backlog is applied.
         let catches_up = self.is_reading_back() && self.backlog.is_some_and(|backlog| backlog.held_at.is_some());
         let is_quarantined = (self.rebuild.is_some() || catches_up).or_bug(Bug::QuarantineUnreported, || false);
-        let freshness_request =
-            if is_quarantined { cx.record.numbers_after() } else { self.freshness.next_request(cx) };
-        let applied = self.durably_applied(cx);
-        let accepted = Message::Accepted {
+        let (to, disk_space) = (ack.to, cx.disk_space);
+        let ack = Ack {
             ballot: self.cursor.ballot,
             sent_at: if ack.lease_unsynced { Instant(0) } else { ack.sent_at },
             lease_nanos: if ack.lease_unsynced { 0 } else { ack.lease_nanos },
             through,
             resend_from: ack.resend_from,
-            applied,
+            applied: self.durably_applied(cx),
             level: cx.config.feature_level,
-            freshness_request,
-            disk_space: cx.disk_space,
         };
-        self.send(ack.to, accepted, cx);
+        let accepted = if is_quarantined {
+            Message::QuarantinedAccepted { ack, boot: cx.record.boot, disk_space }
+        } else {
+            Message::Accepted { ack, freshness_request: self.freshness.next_request(cx), disk_space }
+        };
+        self.send(to, accepted, cx);
     }
 
     /// Returns true if an action waits for the fsync of this write batch. The batch must then contain a write, because

@@ -26,7 +26,7 @@ mod tally;
 
 pub(crate) use activity::Activity;
 pub(crate) use peer::Peer;
-pub(crate) use streaming::Accepted;
+pub(crate) use streaming::MemberState;
 
 use crate::config::ReadMode;
 use crate::effects::Reply;

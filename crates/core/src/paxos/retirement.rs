@@ -262,7 +262,8 @@ impl Replica {
             | Message::Prepare { .. }
             | Message::Accept { .. }
             | Message::AskMembership { .. }
-            | Message::SnapshotPull { .. } => {
+            | Message::SnapshotPull { .. }
+            | Message::SnapshotDeclined { .. } => {
                 let decided = self.state.decided;
                 self.state.send(from, Message::Merged { decided }, cx);
             }
@@ -270,6 +271,7 @@ impl Replica {
             | Message::Promise { .. }
             | Message::Refuse { .. }
             | Message::Accepted { .. }
+            | Message::QuarantinedAccepted { .. }
             | Message::Decided { .. }
             | Message::Truncated { .. }
             | Message::SnapshotChunk { .. }

@@ -219,9 +219,11 @@ impl ReplicaState {
             | Message::Refuse { .. }
             | Message::Accept { .. }
             | Message::Accepted { .. }
+            | Message::QuarantinedAccepted { .. }
             | Message::CatchUp { .. }
             | Message::Truncated { .. }
             | Message::SnapshotPull { .. }
+            | Message::SnapshotDeclined { .. }
             | Message::TransferLeader { .. }
             | Message::AskMembership { .. }
             | Message::Membership { .. }

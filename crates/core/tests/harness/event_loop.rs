@@ -258,8 +258,11 @@ impl Cluster {
         self.record(format!("{letter} reply"), format!("{label}: {words}"));
     }
 
-    fn send(&mut self, from: char, out: Outgoing) {
+    fn send(&mut self, from: char, mut out: Outgoing) {
         let to = render::letter(out.to);
+        if [from, to].iter().any(|node| self.network.old_wire.contains(node)) {
+            out.message.downgrade();
+        }
         let words = render::message(&self.names, &out.message);
         let sent = self.network.send(self.now_ms, from, to, out.message);
         if sent.is_traced {

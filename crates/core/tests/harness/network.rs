@@ -3,7 +3,7 @@
 use super::render;
 use scatter_core::codec::Encode;
 use scatter_core::entry::DiskSpace;
-use scatter_core::message::{Message, PeerMessage};
+use scatter_core::message::{Ack, Message, PeerMessage};
 use scatter_core::ops::messages::GroupMessage;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -61,6 +61,8 @@ pub(crate) struct Network {
     flights: VecDeque<Flight>,
     held: Vec<Flight>,
     pub(crate) rules: Vec<Rule>,
+    /// The nodes that have the wire version of release 0.4.0.
+    pub(crate) old_wire: BTreeSet<char>,
     /// The latency in addition to the default of 1 ms.
     pub(crate) extra_latency_ms: u64,
     connected: BTreeSet<(char, char, (u64, u64))>,
@@ -143,7 +145,8 @@ impl Network {
                 let before = self.heartbeats.insert(route, (*ballot, *decided));
                 !entries.is_empty() || before != Some((*ballot, *decided))
             }
-            Message::Accepted { ballot, through, resend_from, disk_space, .. } => {
+            Message::Accepted { ack, disk_space, .. } | Message::QuarantinedAccepted { ack, disk_space, .. } => {
+                let Ack { ballot, through, resend_from, .. } = ack;
                 let before = self.acks.insert(route, (*ballot, *through, *disk_space));
                 resend_from.is_some() || before != Some((*ballot, *through, *disk_space))
             }

@@ -253,11 +253,13 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             Message::Refuse { .. } => "Refuse",
             Message::Accept { .. } => "Accept",
             Message::Accepted { .. } => "Accepted",
+            Message::QuarantinedAccepted { .. } => "QuarantinedAccepted",
             Message::CatchUp { .. } => "CatchUp",
             Message::Decided { .. } => "Decided",
             Message::Truncated { .. } => "Truncated",
             Message::SnapshotPull { .. } => "SnapshotPull",
             Message::SnapshotChunk { .. } => "SnapshotChunk",
+            Message::SnapshotDeclined { .. } => "SnapshotDeclined",
             Message::TransferLeader { .. } => "TransferLeader",
             Message::AskMembership { .. } => "AskMembership",
             Message::Membership { .. } => "Membership",
@@ -419,14 +421,14 @@ fn between_replicas(names: &Names, message: &Message) -> String {
                 }
             }
         }
-        Message::Accepted { ballot: it, through, resend_from, disk_space, .. } => {
-            let resend_from = resend_from.map(|slot| format!(", resend from {slot}")).unwrap_or_default();
+        Message::Accepted { ack, disk_space, .. } | Message::QuarantinedAccepted { ack, disk_space, .. } => {
+            let resend_from = ack.resend_from.map(|slot| format!(", resend from {slot}")).unwrap_or_default();
             let disk_space = match disk_space {
                 DiskSpace::Reserve => ", disk full",
                 DiskSpace::Removals => ", disk low",
                 DiskSpace::Enough => "",
             };
-            format!("{} through {through}{resend_from}{disk_space}", ballot(*it))
+            format!("{} through {}{resend_from}{disk_space}", ballot(ack.ballot), ack.through)
         }
         Message::CatchUp { first } => format!("from {first}"),
         Message::Decided { first, entries: list, decided } => {
@@ -435,6 +437,7 @@ fn between_replicas(names: &Names, message: &Message) -> String {
         Message::Truncated { through } => format!("through {through}"),
         Message::SnapshotPull { cursor, .. } => if cursor.is_some() { "next chunk" } else { "first chunk" }.to_owned(),
         Message::SnapshotChunk { piece, .. } => format!("of slot {}", piece.slot),
+        Message::SnapshotDeclined { needed_bytes, .. } => format!("needs {needed_bytes} bytes"),
         Message::TransferLeader { ticket: it } => format!("releases {}", ballot(it.ballot)),
         Message::AskMembership { configuration } => format!("c{configuration}"),
         Message::Membership { configuration: it } => configuration(it),

@@ -391,6 +391,14 @@ impl Transport {
         self.inner.connect(address, None, Channel::Control).await.map(|(_, peer)| peer.identity)
     }
 
+    /// Returns the wire version of the open control connection to `node`. A frame that is queued now reaches no other
+    /// connection, because the queue is dropped with the connection.
+    #[must_use]
+    pub fn connected_version(&self, node: NodeId) -> Option<u16> {
+        let links = self.inner.links.borrow();
+        links.get(&(node, Channel::Control)).filter(|link| link.is_connected()).map(|link| link.version())
+    }
+
     /// Returns true if `node` may be sent frames on [`Channel::Data`]. They take the control connection instead if the
     /// node runs an older release, or accepts no further connection.
     fn has_data_channel(&self, node: NodeId) -> bool {

@@ -101,6 +101,22 @@ fn data_takes_the_control_connection_to_an_older_peer_and_to_one_that_accepts_no
 }
 
 #[test]
+fn version_is_known_only_while_the_connection_is_open() {
+    local(async {
+        for version in [Versions::OURS.highest - 1, Versions::OURS.highest] {
+            let alice = Node::start(ALICE, config());
+            assert_eq!(alice.transport.connected_version(BOB), None);
+            let control = silent_peer(&alice, BOB, Channel::Control, version).await;
+            assert_eq!(alice.transport.connected_version(BOB), Some(version));
+            // The next connection may reach a peer that has been rolled back.
+            drop(control);
+            until(|| !alice.transport.is_connected(BOB, Channel::Control)).await;
+            assert_eq!(alice.transport.connected_version(BOB), None);
+        }
+    });
+}
+
+#[test]
 fn bytes_of_an_unfinished_frame_count_as_traffic_but_not_as_a_message() {
     local(async {
         let node = Node::start(ALICE, config());

@@ -7,7 +7,7 @@ use crate::world::World;
 use scatter_core::durable::Write;
 use scatter_core::effects::{ApplierTask, Effects};
 use scatter_core::entry::{DiskSpace, EntryKind};
-use scatter_core::message::{Envelope, Message};
+use scatter_core::message::{Ack, Envelope, Message};
 use scatter_core::types::{GroupId, NodeId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +69,7 @@ impl World {
 
     /// I65: a member reports a split as applied only once the split would survive a crash.
     pub(crate) fn check_reported_splits(&self, host: usize, envelope: &Envelope) -> CheckResult {
-        let Message::Accepted { applied, .. } = &envelope.message else { return Ok(()) };
+        let Some(Ack { applied, .. }) = envelope.message.ack() else { return Ok(()) };
         let (target, group) = (&self.hosts[host], envelope.from.group);
         let Some(state) = target.process.as_ref().and_then(|process| process.applier.state(group)) else {
             return Ok(());

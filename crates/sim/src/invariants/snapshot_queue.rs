@@ -59,8 +59,7 @@ impl SnapshotRequests {
             // Compare the snapshot IDs, because a delayed reply can make the replica request an earlier snapshot again.
             // The host need not have kept that snapshot.
             let was_read = self.reading.remove(to).is_some_and(|(snapshot, ..)| snapshot == requested);
-            let is_declined = piece.cursor.as_ref().is_some_and(|cursor| cursor.starts_with(&[0]));
-            require(51, piece.snapshot != 0 || !was_read || is_declined, || {
+            require(51, piece.snapshot != 0 || !was_read, || {
                 format!("the snapshot for {to} was evicted, although the next chunk was requested in time")
             })?;
             if piece.snapshot != 0 && piece.after.is_some() {

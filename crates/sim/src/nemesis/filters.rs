@@ -53,7 +53,7 @@ impl World {
                 }
                 self.nemesis.drop_seals && carries(EntryKind::TransferPrepare)
             }
-            Message::Accepted { .. } => self.drops_acks_from(from),
+            Message::Accepted { .. } | Message::QuarantinedAccepted { .. } => self.drops_acks_from(from),
             Message::Decided { .. } => self.nemesis.drop_catch_up_to == Some(to),
             Message::SnapshotChunk { .. } => {
                 self.nemesis.drop_snapshots_to == Some(to) || self.nemesis.endless_copies.contains(&to)

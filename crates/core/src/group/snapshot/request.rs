@@ -25,7 +25,7 @@ pub enum WindowRequest {
         /// The receiver's cursor, which shows its progress.
         base: Bytes,
     },
-    /// Unpins the snapshot, because all chunks have arrived.
+    /// Unpins the snapshot, because the receiver needs no further chunk.
     Release,
 }
 

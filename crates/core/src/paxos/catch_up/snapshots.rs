@@ -1,6 +1,6 @@
 //! Snapshot transfer: serves chunks to lagging members, fetches chunks, and installs the resulting state machine.
 
-use super::space::{NO_SNAPSHOT, Reservation, declined_bytes};
+use super::space::Reservation;
 use super::window::{Window, is_window_reply};
 use crate::durable::Write;
 use crate::effects::ApplierTask;
@@ -132,18 +132,7 @@ impl Replica {
             leading.leader.early_pulls.insert(from);
             return;
         }
-        if let Some(bytes) = cursor.as_deref().and_then(declined_bytes) {
-            if let Some(mut leading) = self.leading()
-                && leading.leader.peers.get(&from.node).is_some_and(|peer| peer.name == from)
-            {
-                leading.on_copy_declined(from.node, bytes);
-                leading.note_snapshot_request(from.node, cx);
-            }
-            // The read of this cursor unpins an open snapshot.
-            if snapshot == NO_SNAPSHOT {
-                return;
-            }
-        } else if let Some(mut leading) = self.leading()
+        if let Some(mut leading) = self.leading()
             && let Some(peer) = leading.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from)
         {
             if (FeatureLevel::FIRST..level).contains(&peer.level) {
@@ -165,13 +154,35 @@ impl Replica {
         } else if let Some((_, until)) = self.state.pins.get_mut(&from) {
             *until = cx.now.instant.after(cx.config.snapshot_timeout);
         }
-        cx.effects.tasks.push(ApplierTask::ReadSnapshot {
-            group: self.state.name.group,
-            to: from,
-            snapshot,
-            cursor,
-            bytes: cx.config.snapshot_chunk_bytes,
-        });
+        self.read_snapshot(from, snapshot, cursor, cx);
+    }
+
+    /// Fails a membership change that adds `from`, and releases the view and the log that were pinned for it.
+    pub(crate) fn on_snapshot_declined(
+        &mut self,
+        from: ReplicaName,
+        snapshot: Option<u64>,
+        needed_bytes: u64,
+        cx: &mut Context<'_>,
+    ) {
+        if self.state.report.is_none() {
+            return;
+        }
+        if let Some(mut leading) = self.leading()
+            && leading.leader.peers.get(&from.node).is_some_and(|peer| peer.name == from)
+        {
+            leading.on_copy_declined(from.node, needed_bytes);
+            leading.note_snapshot_request(from.node, cx);
+        }
+        if let Some(snapshot) = snapshot {
+            self.state.pins.remove(&from);
+            self.read_snapshot(from, snapshot, Some(WindowRequest::Release.to_cursor()), cx);
+        }
+    }
+
+    fn read_snapshot(&self, to: ReplicaName, snapshot: u64, cursor: Option<Bytes>, cx: &mut Context<'_>) {
+        let (group, bytes) = (self.state.name.group, cx.config.snapshot_chunk_bytes);
+        cx.effects.tasks.push(ApplierTask::ReadSnapshot { group, to, snapshot, cursor, bytes });
     }
 
     /// Starts the snapshots that new learners requested before they had joined.

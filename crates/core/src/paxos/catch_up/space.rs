@@ -5,7 +5,7 @@
 //!   | SnapshotPull(new) -------------------> |
 //!   | <------------------- SnapshotChunk(1)  |
 //!   | [the estimate exceeds the spare space] |
-//!   | SnapshotPull(declined, size) --------> |  [unpins the view; a change that adds the receiver fails]
+//!   | SnapshotDeclined(size) --------------> |  [unpins the view; a change that adds the receiver fails]
 //! ```
 //!
 //! The receiver keeps its old data, and requests nothing until the space suffices. An estimate can be too high, so the
@@ -20,7 +20,6 @@ use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::{GroupId, Incarnation, NodeId, ReplicaName};
-use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -35,17 +34,6 @@ const RETRY_TIMEOUTS: u32 = 6;
 
 /// Each trial multiplies the delay before the group's next trial by four, up to this many times.
 const MAX_TRIAL_BACKOFFS: u32 = 4;
-
-/// The tag of the cursor that declines a snapshot. No section has this tag, so no release sends data for it.
-const DECLINED: u8 = 0;
-
-/// The snapshot ID with which a receiver declines if it has no open snapshot at the recipient.
-pub(super) const NO_SNAPSHOT: u64 = u64::MAX;
-
-/// Returns the space that the receiver needs, if `cursor` declines a snapshot.
-pub(super) fn declined_bytes(cursor: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(cursor.strip_prefix(&[DECLINED])?.try_into().ok()?))
-}
 
 /// A copy that does not fit on this node's disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -280,7 +268,7 @@ impl ReplicaState {
         record.stuck_since = is_stuck.then_some(record.stuck_since.filter(|_| continues).unwrap_or(now));
         record.is_certain = available == 0 || record.failed.0 > 0;
         record.lacked_at = Some(now);
-        let cursor = Bytes::from([&[DECLINED][..], &record.needed.to_be_bytes()].concat());
+        let needed_bytes = record.needed;
         self.fetch_at = now.after(cx.config.snapshot_timeout / 10);
         if open.is_some() {
             (self.fetch, self.partial_bytes) = (None, 0);
@@ -289,8 +277,9 @@ impl ReplicaState {
         }
         let leader = self.pending_ack.map(|ack| ack.to);
         let other = leader.filter(|leader| open.is_none_or(|(from, _)| from != *leader));
-        for (to, snapshot) in open.into_iter().chain(other.map(|leader| (leader, NO_SNAPSHOT))) {
-            self.send(to, Message::SnapshotPull { snapshot, cursor: Some(cursor.clone()) }, cx);
+        let source = open.map(|(from, snapshot)| (from, Some(snapshot)));
+        for (to, snapshot) in source.into_iter().chain(other.map(|leader| (leader, None))) {
+            self.send(to, Message::SnapshotDeclined { snapshot, needed_bytes }, cx);
         }
         if let Some(leader) = leader.filter(|_| !self.has_vote()) {
             // A leader of release 0.3.0 abandons its membership change only for this message.

@@ -134,11 +134,9 @@ impl Peer {
         self.level > FeatureLevel(0)
     }
 
-    /// Records a quarantine if the number of a freshness request consists only of the member's boot counter.
-    pub(super) fn note_quarantine(&mut self, number: u64, cx: &Context<'_>) {
-        if number != 0 && number == (number >> BOOT_BITS) << BOOT_BITS {
-            self.rebuilds_until = self.rebuilds_until.max(cx.now.instant.after(cx.config.election_max * 2));
-        }
+    /// Records that the member has reported a quarantine.
+    pub(super) fn note_quarantine(&mut self, cx: &Context<'_>) {
+        self.rebuilds_until = self.rebuilds_until.max(cx.now.instant.after(cx.config.election_max * 2));
     }
 
     /// Extracts the member's boot counter from the high bits of one of its request numbers.

@@ -4,14 +4,14 @@
 //! [`Channel::Data`] until it has acknowledged them all. Heartbeats and reads then overtake the entries.
 
 use crate::config::ReadMode;
+use crate::durable::numbers_after;
 use crate::entry::{DiskSpace, Entry};
-use crate::message::Message;
+use crate::message::{Ack, Message};
 use crate::network::Channel;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica};
-use crate::time::Instant;
-use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, Slot};
+use crate::types::{NodeId, ReplicaName, Slot};
 use std::time::Duration;
 
 /// The delay before the leader resends entries that did not fit on a member's disk.
@@ -20,17 +20,13 @@ const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of failed log reads after which a lagging member must fetch a snapshot.
 const MAX_FAILED_READS: u32 = 5;
 
-/// The fields of [`Message::Accepted`] (phase 2b).
-pub(crate) struct Accepted {
-    pub(crate) ballot: Ballot,
-    pub(crate) sent_at: Instant,
-    pub(crate) lease_nanos: u64,
-    pub(crate) through: Slot,
-    pub(crate) resend_from: Option<Slot>,
-    pub(crate) applied: Slot,
-    pub(crate) level: FeatureLevel,
-    pub(crate) freshness_request: u64,
-    pub(crate) disk_space: DiskSpace,
+/// The state that a member reports with an [`Ack`].
+#[derive(Clone, Copy)]
+pub(crate) enum MemberState {
+    /// See [`Message::Accepted`].
+    Serving { freshness_request: u64 },
+    /// See [`Message::QuarantinedAccepted`].
+    Quarantined { boot: u64 },
 }
 
 impl Replica {
@@ -222,7 +218,14 @@ impl Leading<'_> {
     }
 
     /// Records an acknowledgement. Returns false if it belongs to another ballot or to an unknown member.
-    pub(crate) fn on_accepted(&mut self, from: ReplicaName, accepted: Accepted, cx: &Context<'_>) -> bool {
+    pub(crate) fn on_accepted(
+        &mut self,
+        from: ReplicaName,
+        accepted: Ack,
+        member: MemberState,
+        disk_space: DiskSpace,
+        cx: &Context<'_>,
+    ) -> bool {
         let decided = self.state.decided;
         if self.leader.ballot != accepted.ballot || accepted.sent_at > self.leader.last_sent_at {
             return false;
@@ -232,9 +235,15 @@ impl Leading<'_> {
         // prove that the member's disk still works.
         let was_responsive = cx.now.instant.since(peer.replied_at) <= cx.health_window();
         peer.level = accepted.level;
-        peer.disk_space = accepted.disk_space;
-        peer.note_quarantine(accepted.freshness_request, cx);
-        let process = peer.boot_of(accepted.freshness_request);
+        peer.disk_space = disk_space;
+        let process = match member {
+            MemberState::Serving { freshness_request } => peer.boot_of(freshness_request),
+            MemberState::Quarantined { boot } => {
+                peer.note_quarantine(cx);
+                // `boot_of` depends on the member's level, and both cases must agree.
+                peer.boot_of(numbers_after(boot))
+            }
+        };
         // If the member has restarted, ignore the applied slot that it reported before, because it may have to apply
         // entries again.
         let since = if peer.boot == process { peer.applied } else { Slot(0) };
@@ -250,7 +259,9 @@ impl Leading<'_> {
         self.leader.record_reply(from.node, accepted.sent_at, accepted.lease_nanos, cx);
         let last_stamp = self.leader.last_sent_at;
         let Some(peer) = self.leader.peers.get_mut(&from.node) else { return false };
-        peer.on_freshness_request(accepted.freshness_request, last_stamp, cx);
+        if let MemberState::Serving { freshness_request } = member {
+            peer.on_freshness_request(freshness_request, last_stamp, cx);
+        }
         if was_responsive && accepted.through > peer.through && accepted.through >= self.leader.barrier {
             peer.wrote_at = Some(cx.now.instant);
         }

@@ -8,7 +8,7 @@ use scatter_core::codec::{Decode, Encode};
 use scatter_core::durable::Write;
 use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::group::Configuration;
-use scatter_core::message::{Envelope, Message};
+use scatter_core::message::{Ack, Envelope, Message};
 use scatter_core::types::{Ballot, GroupId, NodeId, ReplicaName, Slot};
 use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
@@ -235,7 +235,8 @@ impl Observer {
         let replica = log.replicas.get(&name.group).filter(|replica| replica.replica == name);
         let promised = replica.map(|replica| replica.hard.promised).unwrap_or_default();
         let needs = match &envelope.message {
-            Message::Promise { ballot, .. } | Message::Accepted { ballot, .. } => Some(*ballot),
+            Message::Promise { ballot, .. } => Some(*ballot),
+            Message::Accepted { ack, .. } | Message::QuarantinedAccepted { ack, .. } => Some(ack.ballot),
             Message::Prepare { ballot, .. } | Message::Accept { ballot, .. } => Some(*ballot),
             Message::PreVote { .. }
             | Message::PreVoted { .. }
@@ -245,6 +246,7 @@ impl Observer {
             | Message::Truncated { .. }
             | Message::SnapshotPull { .. }
             | Message::SnapshotChunk { .. }
+            | Message::SnapshotDeclined { .. }
             | Message::TransferLeader { .. }
             | Message::AskMembership { .. }
             | Message::Membership { .. }
@@ -257,10 +259,10 @@ impl Observer {
         require(4, promised >= ballot, || {
             format!("{name} sends in ballot {ballot}, but its durable promise is {promised}: {:?}", envelope.message)
         })?;
-        if let Message::Accepted { lease_nanos, .. } = &envelope.message {
+        if let Some(Ack { lease_nanos, .. }) = envelope.message.ack() {
             Self::check_lease_grant(log, *lease_nanos)?;
         }
-        if let (Message::Accepted { through, .. }, Some(replica)) = (&envelope.message, replica) {
+        if let (Some(Ack { through, .. }), Some(replica)) = (envelope.message.ack(), replica) {
             // The data store covers all slots up to `floor`, so the log need not hold those slots.
             let floor = replica.truncated.max(flushed);
             let count = replica.entries.range(floor.next()..).take_while(|(slot, _)| *slot <= through).count();
