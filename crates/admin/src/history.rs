@@ -5,7 +5,8 @@
 
 use crate::cluster_view::ClusterView;
 use scatter_protocol::types::{GroupId, NodeId};
-use serde::{Deserialize, Serialize};
+use scatter_status::Decision;
+use serde::Serialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -63,21 +64,6 @@ pub(crate) struct Entry {
     /// True for decisions from the first poll of a node. These decisions may be old, so they generate no events.
     #[serde(skip)]
     pub(crate) is_old: bool,
-}
-
-/// A policy decision, as reported in a node's status.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Decision {
-    group: String,
-    at_ms: u64,
-    action: String,
-    #[serde(default)]
-    detail: Value,
-    /// The machine-readable reason.
-    reason: String,
-    /// The human-readable reason.
-    text: String,
-    outcome: Option<String>,
 }
 
 /// Identifies a policy decision by time, node, group and action. A decision whose action is blocked is an exception,

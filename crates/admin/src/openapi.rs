@@ -1,5 +1,6 @@
 //! The OpenAPI description of the admin API.
 
+use scatter_status::{Health, schema};
 use serde_json::{Value, json};
 
 /// Returns the admin server's OpenAPI paths, except the paths that all Scatter servers share.
@@ -53,6 +54,8 @@ pub(crate) fn paths() -> Value {
     let nodes = json!({ "type": "array", "items": { "type": "string", "description": "A node ID." } });
     let mut all_nodes = query("All known nodes, with their load.", json!([]), &[]);
     all_nodes["get"]["responses"]["200"]["content"]["application/json"]["schema"] = crate::load::nodes_schema();
+    let mut health = query("Each node's version, disk space and clock offset, and the last backup.", json!([]), &[]);
+    health["get"]["responses"]["200"]["content"]["application/json"]["schema"] = schema::<Health>();
     json!({
         "/": { "get": {
             "summary": "The admin page.",
@@ -60,7 +63,7 @@ pub(crate) fn paths() -> Value {
         } },
         "/v1/ring": query("All groups in ring order, and the detected problems.", json!([]), &[]),
         "/v1/nodes": all_nodes,
-        "/v1/health": query("Each node's version, disk space and clock offset, and the last backup.", json!([]), &[]),
+        "/v1/health": health,
         "/v1/teams": query("The usage, quota, requests and refusals of each team.", json!([]), &[]),
         "/v1/partitions": query("The largest and the fastest-growing partitions.", json!([]), &["503"]),
         "/v1/lookup": query("The position and owner of a key.", json!([key]), &[]),

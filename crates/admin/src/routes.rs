@@ -1,11 +1,10 @@
 //! The route table and the handlers of the read-only JSON routes.
 
-use crate::health::Health;
 use crate::operations::{membership, node, recover, replica_check, reshape};
 use crate::request::{group_id, parameters};
 use crate::response::{json_response, malformed, unknown_group};
 use crate::state::Admin;
-use crate::{events, page, teams};
+use crate::{events, health, page, teams};
 use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
 use axum::response::Response;
@@ -15,6 +14,7 @@ use scatter_client::Key;
 use scatter_protocol::types::NodeId;
 use scatter_service::Problem;
 use scatter_service::http::Routes;
+use scatter_status::Health;
 use serde_json::json;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -115,7 +115,7 @@ async fn group(
     let group = group_id(&id)?;
     let detail = admin.view().await.group_detail(group).ok_or_else(|| unknown_group(group))?;
     let leader = detail.replicas.iter().find(|replica| detail.group.leader.as_ref() == Some(&replica.node));
-    let mut hot = leader.and_then(|replica| replica.load.hot.clone());
+    let mut hot = leader.and_then(|replica| replica.hot.clone());
     if let Some(hot) = &mut hot {
         hot.keys.retain(|key| caller.may(Permission::Read(key.name.as_bytes())));
     }
@@ -131,8 +131,8 @@ async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> R
         return Ok(json_response(health));
     }
     let nodes: Vec<NodeId> = admin.view().await.reachable().collect();
-    let (health, reports) = tokio::join!(Health::poll(&admin.client, nodes, admin.poll_timeout), admin.reports());
-    let health = health.with_auth_files(&reports);
+    let (health, reports) = tokio::join!(health::poll(&admin.client, nodes, admin.poll_timeout), admin.reports());
+    let health = Health { auth_files: reports.iter().map(health::auth_file).collect(), ..health };
     let (_, health) = last.insert((Instant::now(), health));
     Ok(json_response(health))
 }

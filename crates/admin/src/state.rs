@@ -2,8 +2,7 @@
 
 use crate::cluster_view::ClusterView;
 use crate::event_feed::Feed;
-use crate::health::Health;
-use crate::history::{Decision, History, now_ms};
+use crate::history::{History, now_ms};
 use crate::node_status::{NodeStatus, POLL_CONCURRENCY};
 use crate::quota_poll::Meters;
 use crate::reports::Collected;
@@ -18,6 +17,7 @@ use scatter_protocol::admission::Limiter;
 use scatter_protocol::types::NodeId;
 use scatter_service::http::Budget;
 use scatter_service::{Problem, SecurityContext, Shutdown};
+use scatter_status::Health;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -152,11 +152,10 @@ impl Admin {
             return;
         }
         let nodes: Vec<NodeId> = self.view().await.reachable().collect();
-        let fetch = |node| async move { (node, self.client.node_status(node, Some(self.poll_timeout)).await) };
+        let fetch = |node| async move { (node, NodeStatus::fetch(&self.client, node, self.poll_timeout).await) };
         let mut answers = futures::stream::iter(nodes).map(fetch).buffer_unordered(POLL_CONCURRENCY);
-        while let Some((node, answer)) = answers.next().await {
-            let status = answer.ok().and_then(|json| serde_json::from_str::<PolicyStatus>(&json).ok());
-            self.history().record_decisions(node, status.map(|status| status.policy).unwrap_or_default());
+        while let Some((node, status)) = answers.next().await {
+            self.history().record_decisions(node, status.map(|status| status.0.policy).unwrap_or_default());
         }
         *polled_at = Some(Instant::now());
     }
@@ -250,10 +249,4 @@ impl Admin {
     pub(crate) fn timeout(&self, dry_run: bool) -> Duration {
         if dry_run { self.operation_timeout.min(DRY_RUN_TIMEOUT) } else { self.operation_timeout }
     }
-}
-
-/// The policy decisions in a node's status document.
-#[derive(serde::Deserialize)]
-struct PolicyStatus {
-    policy: Vec<Decision>,
 }

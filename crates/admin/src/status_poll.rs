@@ -3,11 +3,12 @@
 
 use crate::cluster_view::json::Problem;
 use crate::load::NodeLoad;
-use crate::node_status::{Capacity, NodeStatus, POLL_CONCURRENCY, Release, Stall};
+use crate::node_status::{Capacity, NodeStatus, POLL_CONCURRENCY, Release};
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
-use scatter_service::security::{SECURITY_PROBLEM_KINDS, SecurityProblem};
+use scatter_service::security::SECURITY_PROBLEM_KINDS;
+use scatter_status::{SecurityProblem, Stall};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +40,8 @@ impl Statuses {
             releases.insert(node, status.release());
             capacities.insert(node, status.capacity());
             loads.insert(node, status.load());
-            hosts.extend(status.node.host.map(|host| (node, host)));
+            let NodeStatus(status) = status;
+            hosts.extend(status.node.and_then(|place| place.host).map(|host| (node, host)));
             stalls.extend(status.stalls);
             target_sizes.extend(status.target_size);
             departed.extend(status.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));

@@ -346,6 +346,16 @@ async fn doctor_names_timeouts_that_suit_all_nodes_of_release_0_4() {
 }
 
 #[tokio::test]
+async fn doctor_fails_on_a_malformed_health_report_but_not_on_a_later_one() {
+    let admin = Admin::start(&FOUR).await;
+    admin.cluster.lock().health = Some(json!([{ "id": "1", "later": [1], "clock": null }]));
+    assert_eq!(admin.run(&["doctor"]).await.status.code(), Some(0));
+    admin.cluster.lock().health = Some(json!([{ "id": "1", "disk_full": "yes" }]));
+    let run = admin.run(&["doctor"]).await;
+    assert!(run.status.code() == Some(1) && text(&run.stdout).contains("Cannot read /v1/health"), "{run:?}");
+}
+
+#[tokio::test]
 async fn doctor_reports_skipped_checks() {
     let admin = Admin::start(&FOUR).await;
     admin.cluster.lock().health = None;

@@ -145,8 +145,8 @@ fn neighbour(replica: &ReplicaView, side: Side) -> &Link {
 
 /// Returns the JSON representation of a key range.
 #[must_use]
-pub fn range(range: &KeyRange) -> Value {
-    json!({ "start": range.start.to_string(), "end": range.end.to_string() })
+pub fn range(range: &KeyRange) -> scatter_status::Range {
+    scatter_status::Range { start: range.start.to_string(), end: range.end.to_string() }
 }
 
 /// Returns the position that halves a group's data, or `None` if the group has fewer than two keys. This reads a lot of

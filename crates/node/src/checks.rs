@@ -17,7 +17,6 @@ use scatter_core::cut::{CutAction, CutCommand};
 use scatter_core::group::StateReader;
 use scatter_core::store::{Store as _, StoreError};
 use scatter_core::types::{FeatureLevel, GroupId, NodeId, Slot};
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -98,16 +97,17 @@ impl CheckQueues {
 }
 
 /// Describes a check for the status document and the evidence.
-pub(crate) fn describe(group: GroupId, check: &Check) -> Value {
+pub(crate) fn describe(group: GroupId, check: &Check) -> scatter_status::Check {
     let digests = check.digests.iter().map(|(node, digest)| (node.to_string(), digest.map(|it| format!("{it:032x}"))));
-    json!({
-        "group": group.to_string(),
-        "slot": check.slot.0,
-        "started_ms": check.started.as_millis() as u64,
-        "result": check.result().name(),
-        "digests": Value::from_iter(digests),
-        "diverged": Value::from_iter(check.diverged().map(|node| node.to_string())),
-    })
+    scatter_status::Check {
+        group: group.to_string(),
+        result: check.result().name().to_owned(),
+        slot: Some(check.slot.0),
+        started_ms: Some(check.started.as_millis() as u64),
+        digests: Some(digests.collect()),
+        diverged: Some(check.diverged().map(|node| node.to_string()).collect()),
+        unknown: scatter_status::Unknown::new(),
+    }
 }
 
 /// Starts the tasks that check the node's replicas.

@@ -4,7 +4,7 @@
 
 use scatter_core::time::Instant;
 use scatter_core::types::{Ballot, GroupId};
-use serde::Serialize;
+use scatter_status::{Campaigns, Leaderless, Unknown};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -26,23 +26,6 @@ struct Campaign {
     ballot: Ballot,
     at: Instant,
     is_won: bool,
-}
-
-/// This node's recent campaigns in one group.
-#[derive(PartialEq, Eq, Debug, Serialize)]
-pub struct Campaigns {
-    group: String,
-    ballots: usize,
-    won: usize,
-    first_ago_ms: u64,
-    last_ago_ms: u64,
-}
-
-/// A group in which this node's replica knows no leader.
-#[derive(PartialEq, Eq, Debug, Serialize)]
-pub struct Leaderless {
-    group: String,
-    for_ms: u64,
 }
 
 /// The recent elections that this node has started, and the groups that need one.
@@ -94,10 +77,11 @@ impl Elections {
         let describe = |(group, campaigns): (&GroupId, &VecDeque<Campaign>)| {
             Some(Campaigns {
                 group: group.to_string(),
-                ballots: campaigns.len(),
-                won: campaigns.iter().filter(|campaign| campaign.is_won).count(),
+                ballots: campaigns.len() as u64,
+                won: campaigns.iter().filter(|campaign| campaign.is_won).count() as u64,
                 first_ago_ms: millis(now.since(campaigns.front()?.at)),
                 last_ago_ms: millis(now.since(campaigns.back()?.at)),
+                unknown: Unknown::new(),
             })
         };
         groups.into_iter().take(limit).filter_map(describe).collect()
@@ -108,7 +92,9 @@ impl Elections {
     pub fn leaderless(&self, now: Instant, limit: usize) -> Vec<Leaderless> {
         let all = self.leaderless_since.iter().map(|(group, since)| (group, now.since(*since)));
         let lasting = all.filter(|(_, time)| *time >= LEADERLESS_AFTER).take(limit);
-        lasting.map(|(group, time)| Leaderless { group: group.to_string(), for_ms: millis(time) }).collect()
+        lasting
+            .map(|(group, time)| Leaderless { group: group.to_string(), for_ms: millis(time), unknown: Unknown::new() })
+            .collect()
     }
 }
 
@@ -139,8 +125,8 @@ mod tests {
         }
         // This node then gets the leadership by a transfer.
         elections.on_leading(GROUP, ballot(4));
-        let group = GROUP.to_string();
-        let expected = Campaigns { group, ballots: 2, won: 1, first_ago_ms: 101_000, last_ago_ms: 1000 };
+        let (group, unknown) = (GROUP.to_string(), Unknown::new());
+        let expected = Campaigns { group, ballots: 2, won: 1, first_ago_ms: 101_000, last_ago_ms: 1000, unknown };
         assert_eq!(elections.campaigns(at(101), 9), [expected]);
         for (second, ballots) in [(599, Some(2)), (600, Some(1)), (700, None)] {
             elections.update(at(second), std::iter::empty());
@@ -155,7 +141,7 @@ mod tests {
         (3..1000).for_each(|round| elections.on_campaign(at(0), GroupId(99), ballot(round)));
         let report = elections.campaigns(at(0), 9);
         assert_eq!((elections.campaigns.len(), report.len()), (MAX_GROUPS, 9));
-        assert_eq!((&report[0].group, report[0].ballots), (&GroupId(99).to_string(), MAX_CAMPAIGNS));
+        assert_eq!((&report[0].group, report[0].ballots), (&GroupId(99).to_string(), MAX_CAMPAIGNS as u64));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use scatter_core::policy::{self, loss::copy_time};
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
 use scatter_gossip::{Flags, Gossip, State};
-use serde::Serialize;
+use scatter_status::Unknown;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -25,8 +25,8 @@ const RESTART_TIME: Duration = Duration::from_secs(60);
 /// The time assumed for the election and the membership change of a repair.
 const CHANGE_TIME: Duration = Duration::from_secs(1);
 
-/// The `lifetimes` field of the node's status.
-#[derive(Clone, Copy, Default, Debug, Serialize)]
+/// The observed lifetimes of other nodes, for the node's status and metrics.
+#[derive(Clone, Copy, Default, Debug)]
 pub struct LifetimeReport {
     /// The number of nodes that are being watched.
     nodes: usize,
@@ -41,6 +41,18 @@ pub struct LifetimeReport {
 }
 
 impl LifetimeReport {
+    pub(crate) fn describe(self) -> scatter_status::Lifetimes {
+        let Self { nodes, node_seconds, departures, wait_seconds, copy_seconds } = self;
+        scatter_status::Lifetimes {
+            nodes,
+            node_seconds,
+            departures,
+            wait_seconds,
+            copy_seconds,
+            unknown: Unknown::new(),
+        }
+    }
+
     /// Returns the most likely median of exponentially distributed lifetimes, or `None` if no node has departed.
     #[must_use]
     pub fn median(&self) -> Option<Duration> {

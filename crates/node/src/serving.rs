@@ -11,7 +11,7 @@ mod hot_keys;
 mod leaders;
 mod stats;
 
-pub use hot_keys::{HotKeys, HotName, MAX_HOT};
+pub use hot_keys::{HotKeys, HotName};
 pub use leaders::{Leaders, Leadership};
 pub use stats::ReplicaStats;
 

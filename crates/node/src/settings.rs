@@ -378,7 +378,7 @@ impl NodeSettings {
     }
 
     /// Returns the values of the [`COMMON_SETTINGS`].
-    fn common(&self) -> serde_json::Value {
+    fn common(&self) -> scatter_status::Settings {
         let values = serde_json::to_value(self).unwrap_or_default();
         let all = values.as_object().into_iter().flatten().flat_map(|(section, keys)| {
             keys.as_object().into_iter().flatten().map(move |(key, value)| (format!("{section}.{key}"), value.clone()))

@@ -1,12 +1,13 @@
 //! The JSON response types that describe groups, nodes and problems.
 
-use crate::load::{Degraded, Load, NodeLoad, ReplicaLoad};
+use crate::load::NodeLoad;
 use crate::node_status::Release;
 use scatter_protocol::ring::KeyRange;
 use scatter_protocol::types::NodeId;
 use scatter_service::security::SECURITY_PROBLEM_KINDS;
+use scatter_status::{Degraded, Hot, Load, Range, ReplicaLoad};
 use scatter_wire::{NodeState, PendingInfo, ReplicaInfo, ReplicaRole};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 /// All values of a problem's `kind`.
 pub const PROBLEM_KINDS: [&str; 15] = [
@@ -89,14 +90,6 @@ pub struct Epoch {
     pub range: u64,
 }
 
-/// A key range with hexadecimal boundaries. Equal boundaries denote the whole ring.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
-pub struct Range {
-    pub start: String,
-    pub end: String,
-}
-
 /// A member of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
@@ -148,6 +141,7 @@ pub struct Node {
     #[serde(flatten)]
     pub release: Release,
     /// The node's load, or `None` if the node is unreachable or does not measure load.
+    #[serde(serialize_with = "crate::load::serialize")]
     pub load: Option<Load>,
     /// Set while the node is much slower than its peers. This is not a [`Problem`], because problems block rollouts.
     pub degraded: Option<Degraded>,
@@ -168,6 +162,9 @@ pub struct Replica {
     pub range_version: u64,
     #[serde(flatten)]
     pub load: ReplicaLoad,
+    /// Never serialized with the replica, because the keys depend on the user's permissions.
+    #[serde(skip)]
+    pub(crate) hot: Option<Hot>,
 }
 
 /// The response of `GET /v1/groups/{id}`.
@@ -216,8 +213,10 @@ pub(super) fn operation_json(pending: &PendingInfo) -> Operation {
 
 pub(super) fn replica_json(node: NodeId, replica: &ReplicaInfo, load: Option<&NodeLoad>) -> Replica {
     let group = replica.group.to_string();
+    let (load, hot) = load.and_then(|load| load.replicas.get(&group)).cloned().unwrap_or_default();
     Replica {
-        load: load.and_then(|load| load.replicas.get(&group)).cloned().unwrap_or_default(),
+        load,
+        hot,
         group,
         node: node.to_string(),
         role: match replica.role {

@@ -1,12 +1,12 @@
 //! Precondition checks that several admin operations share.
 
 use crate::cluster_view::ClusterView;
+use crate::node_status::NodeStatus;
 use crate::response::{unavailable, unknown_group};
 use crate::state::Admin;
 use scatter_protocol::group::Descriptor;
 use scatter_protocol::types::GroupId;
 use scatter_service::Problem;
-use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,12 +25,6 @@ pub(super) fn check_available(view: &ClusterView, descriptor: &Descriptor) -> Re
     Err(unavailable(why))
 }
 
-/// The part of a leader's status document that gives the minimum number of voters per group.
-#[derive(Deserialize)]
-struct SizeLimit {
-    min_size: Option<usize>,
-}
-
 /// Returns the highest `policy.min_size` of any node. Fails unless the group's leader replies.
 pub(super) async fn fetch_min_size(
     admin: &Admin,
@@ -39,8 +33,7 @@ pub(super) async fn fetch_min_size(
 ) -> Result<Option<usize>, Problem> {
     let unknown = || unavailable(format!("cannot get `policy.min_size` from the leader of group {group}"));
     let leader = view.leader_of(group).ok_or_else(unknown)?;
-    let status = admin.client.node_status(leader, Some(STATUS_TIMEOUT)).await.map_err(|_| unknown())?;
-    let sizes: SizeLimit = serde_json::from_str(&status).map_err(|_| unknown())?;
+    let status = NodeStatus::fetch(&admin.client, leader, STATUS_TIMEOUT).await.ok_or_else(unknown)?;
     // Older releases do not report `min_size`.
-    Ok(view.capacities().values().filter_map(|node| node.min_size).chain(sizes.min_size).max())
+    Ok(view.capacities().values().filter_map(|node| node.min_size).chain(status.min_size).max())
 }

@@ -1,6 +1,7 @@
 //! Admin operations on a group's members: membership change and leadership transfer.
 
 use crate::cluster_view::ClusterView;
+use crate::node_status::NodeStatus;
 use crate::operations::checks::{STATUS_TIMEOUT, available_group, fetch_min_size};
 use crate::operations::execution::execute;
 use crate::operations::placement::{Planner, voters_without};
@@ -15,7 +16,7 @@ use scatter_protocol::types::{GroupId, NodeId};
 use scatter_service::Problem;
 use scatter_wire::NodeState;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -188,9 +189,7 @@ fn check_node_usable(view: &ClusterView, node: NodeId) -> Result<(), Problem> {
 /// Returns the first of `nodes` that reports a full disk. Unreachable nodes are skipped.
 async fn first_with_full_disk(client: &Client, nodes: &[NodeId]) -> Option<NodeId> {
     for node in nodes {
-        let status = client.node_status(*node, Some(STATUS_TIMEOUT)).await.ok();
-        let status: Option<Value> = status.and_then(|json| serde_json::from_str(&json).ok());
-        if status.is_some_and(|status| status["disk_full"] == true) {
+        if NodeStatus::fetch(client, *node, STATUS_TIMEOUT).await.is_some_and(|status| status.disk_full == Some(true)) {
             return Some(*node);
         }
     }

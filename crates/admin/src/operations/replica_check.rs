@@ -13,8 +13,9 @@ use scatter_protocol::cut::{CutAction, CutCommand, CutOutcome};
 use scatter_protocol::ring::Position;
 use scatter_protocol::types::GroupId;
 use scatter_service::Problem;
+use scatter_status::Check;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,9 +76,10 @@ pub(crate) async fn progress(
     let statuses = join_all(members.iter().map(|it| fetch(it.node))).await;
     let replicas =
         members.iter().zip(&statuses).filter_map(|(it, status)| Some((it.node, status.as_ref()?.replica(group)?)));
-    let reports =
-        |check: &Value| check["digests"].as_object().map(|all| all.values().filter(|it| it.is_string()).count());
-    let check = replicas.clone().map(|(_, replica)| &replica.check).max_by_key(|it| (it["slot"].as_u64(), reports(it)));
-    let reading = Value::from_iter(replicas.filter(|(_, replica)| replica.checking).map(|(node, _)| node.to_string()));
+    let reports = |check: &Check| check.digests.as_ref().map(|all| all.values().flatten().count());
+    let check =
+        replicas.clone().filter_map(|(_, replica)| replica.check.as_ref()).max_by_key(|it| (it.slot, reports(it)));
+    let reading = replicas.filter(|(_, replica)| replica.checking == Some(true));
+    let reading = Vec::from_iter(reading.map(|(node, _)| node.to_string()));
     Ok(json_response(&json!({ "check": check, "reading": reading })))
 }

@@ -109,7 +109,8 @@ async fn on_three_hosts(fields: &str) -> Admin {
             let address = admin.cluster.run_node(NodeId(node), &format!("{}:0", admin.cluster.host)).await;
             admin.cluster.add_non_member(node, &address);
         }
-        admin.cluster.extra_status.lock().insert(NodeId(node), format!(r#","node":{{"host":"{host}"}}{fields}"#));
+        let place = json!({ "id": id(node), "peer": "", "http": "", "zone": "default", "host": host, "boot": 1 });
+        admin.cluster.extra_status.lock().insert(NodeId(node), format!(r#","node":{place}{fields}"#));
     }
     admin
 }

@@ -82,7 +82,7 @@ async fn metrics_update_without_api_requests() {
 async fn health_reports_version_disk_and_clock() {
     let admin = Admin::start().await;
     let fields = r#","version":"9.1.0","at_ms":5,"disk":{"bytes":100,"available_bytes":7},"disk_full":true,
-        "up_ms":12,"short_timeouts":{"round_trip_ms":200}"#;
+        "up_ms":12,"short_timeouts":{"peer":"3","round_trip_ms":200,"settings":{}}"#;
     admin.cluster.extra_status.lock().insert(NodeId(2), fields.to_owned());
     let (status, health) = admin.get("/v1/health").await;
     assert_eq!((status, &health["version"]), (StatusCode::OK, &json!(env!("CARGO_PKG_VERSION"))), "{health}");
@@ -102,6 +102,43 @@ async fn health_reports_version_disk_and_clock() {
     assert_eq!(node["up_ms"], 12);
     assert_eq!(node["disk"], json!({ "bytes": 100, "available_bytes": 7 }));
     assert!(node["clock"]["ahead_ms"].as_i64().is_some_and(|ahead| ahead < -1_000_000_000), "{node}");
+}
+
+#[tokio::test]
+async fn health_passes_on_the_fields_and_kinds_of_a_later_release() {
+    let admin = Admin::start().await;
+    let check = json!({ "group": GROUP, "result": "disputed", "slot": u64::MAX, "later": [1] });
+    let link = json!([{ "node": "2", "text": "refused", "later": true }]);
+    let fields = json!({
+        "disk_findings": [{ "kind": "later", "node": "2", "text": "new", "later": u64::MAX }],
+        "broken_links": link,
+        "broken_forwarding": link,
+        "elections": [{ "group": GROUP, "ballots": 2, "won": 1, "first_ago_ms": 9, "last_ago_ms": 1, "later": null }],
+        "leaderless": [{ "group": GROUP, "for_ms": 5000, "later": {} }],
+        "lifetimes": {
+            "nodes": 2, "node_seconds": 7.5, "departures": 0, "wait_seconds": 2.0, "copy_seconds": 1.0, "later": 0.5,
+        },
+    });
+    let fields = fields.as_object().expect("an object");
+    let copied: String = fields.iter().map(|(name, value)| format!(r#","{name}":{value}"#)).collect();
+    let replicas = json!([{ "group": GROUP, "role": "later", "check": check, "later": 1 }]);
+    admin.cluster.extra_status.lock().insert(NodeId(1), format!(r#"{copied},"replicas":{replicas},"later":1"#));
+    let node = &admin.get("/v1/health").await.1["nodes"][0];
+    for (name, value) in fields {
+        assert_eq!(&node[name], value);
+    }
+    assert_eq!(node["failed_checks"], json!([check]));
+    assert_eq!(admin.get(&format!("/v1/groups/{GROUP}/digests")).await.1["check"], check);
+}
+
+#[tokio::test]
+async fn nodes_omit_the_balancing_that_a_status_has_as_null() {
+    let admin = Admin::start().await;
+    let mut load = saturated();
+    (load["balancing"], load["blocked"]) = (Value::Null, Value::Null);
+    admin.cluster.extra_status.lock().insert(NodeId(1), format!(r#","load":{load}"#));
+    let shown = &admin.get("/v1/nodes").await.1["nodes"][0]["load"];
+    assert_eq!((shown.get("balancing"), shown.get("blocked")), (None, Some(&Value::Null)));
 }
 
 #[tokio::test]

@@ -1,15 +1,27 @@
 //! Helpers for sending requests to the admin server and reading its JSON replies.
 
-use crate::error::Failure;
+use crate::error::{Exit, Failure};
 use crate::output::{cell, print_stderr};
 use crate::remote::{Remote, encoded};
 use crate::server::Effect;
 use reqwest::RequestBuilder;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Sends a read-only request to the admin server. The JSON reply must contain the field `field`.
 pub(crate) async fn query(remote: &Remote, request: RequestBuilder, field: &str) -> Result<Value, Failure> {
     document(remote, request, Effect::Read, field).await
+}
+
+/// Gets the document at `path` as a `T`. The JSON reply must contain the field `field`.
+pub(crate) async fn get<T: DeserializeOwned>(remote: &Remote, path: &str, field: &str) -> Result<T, Failure> {
+    serde_json::from_value(query(remote, remote.get(path), field).await?).map_err(|error| unreadable(path, error))
+}
+
+/// Returns the failure for a document that lacks a field, or has one of the wrong type.
+pub(crate) fn unreadable(path: &str, error: impl std::fmt::Display) -> Failure {
+    let error = crate::escape::inline(&error.to_string());
+    Failure::new(Exit::Error, format!("cannot read {path}: {error}; the admin server must run 0.3.0 or later"))
 }
 
 /// Sends an admin operation to the admin server. The JSON reply must contain the field `field`.

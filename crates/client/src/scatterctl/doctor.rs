@@ -22,12 +22,13 @@ mod teams;
 mod timeouts;
 mod write_floor;
 
-use crate::admin_api::{list, query};
+use crate::admin_api::{get, list, query};
 use crate::connections::Connections;
 use crate::error::{Exit, Failure};
-use crate::output::{Output, cell};
+use crate::output::{Output, cell, text_cell};
 use crate::remote::Remote;
 use advice::{Advice, advice};
+use scatter_status::{Clock, Disk, Health, NodeHealth};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +45,7 @@ const MANY_IDEMPOTENCY_RECORDS: u64 = 100_000;
 const MAX_CLOCK_SKEW_MS: i64 = 1000;
 
 /// The minimum number of voters per group that `doctor` assumes if no node reports its `policy.min_size` setting.
-const DEFAULT_MIN_VOTERS: u64 = 3;
+const DEFAULT_MIN_VOTERS: usize = 3;
 
 /// How long a starting or restarting node can be unreachable, including the delay from DNS caches.
 const STARTUP_GRACE_MS: u64 = 60_000;
@@ -164,15 +165,15 @@ async fn examine(
         let id = cell(&node["id"]);
         findings.add("idle_node", format!("node {id} is drained and still runs"), None, Some(&id));
     }
-    let health = match query(remote, remote.get("/v1/health"), "nodes").await {
+    let health = match get(remote, "/v1/health", "nodes").await {
         Ok(health) => health,
         Err(failure) => {
             findings.add("not_examined", failure.text, None, None);
-            json!({})
+            Health::default()
         }
     };
-    add_reported_problems(&ring, nodes, health["at_ms"].as_u64(), findings);
-    let statuses = list(&health, "nodes");
+    add_reported_problems(&ring, nodes, health.at_ms, findings);
+    let statuses = &health.nodes;
     if groups.is_empty() {
         check_bootstrap(statuses, findings);
     } else {
@@ -224,6 +225,11 @@ fn is_reachable(node: &Value) -> bool {
     node["state"] != "dead" && node["state"] != "unreachable"
 }
 
+/// Returns the value of a boolean setting, if the node reports it.
+fn switch(node: &NodeHealth, key: &str) -> Option<bool> {
+    node.settings.get(key)?.as_bool()
+}
+
 /// Returns a message if another node now responds at the address of the unreachable node `id`.
 fn replacement(id: &str, nodes: &[Value]) -> Option<String> {
     let address = nodes.iter().find(|node| node["id"] == id)?["peer"].as_str()?;
@@ -252,9 +258,9 @@ fn add_reported_problems(ring: &Value, nodes: &[Value], now_ms: Option<u64>, fin
     }
 }
 
-fn check_readiness(nodes: &[Value], findings: &mut Findings) {
+fn check_readiness(nodes: &[NodeHealth], findings: &mut Findings) {
     for node in nodes {
-        if let (id, Some(reason)) = (cell(&node["id"]), node["unready"].as_str())
+        if let (id, Some(reason)) = (text_cell(&node.id), &node.unready)
             && findings.0.get("stalled").is_none_or(|stalled| !stalled.nodes.contains(&id))
         {
             findings.add("not_ready", format!("node {id} is not ready: {reason}"), None, Some(&id));
@@ -263,25 +269,24 @@ fn check_readiness(nodes: &[Value], findings: &mut Findings) {
 }
 
 /// Handles a cluster that has no groups yet: adds the explanation that each node reports to the findings.
-fn check_bootstrap(nodes: &[Value], findings: &mut Findings) {
+fn check_bootstrap(nodes: &[NodeHealth], findings: &mut Findings) {
     for node in nodes {
-        if let (id, Some(problem)) = (cell(&node["id"]), node["problem"].as_str()) {
+        if let (id, Some(problem)) = (text_cell(&node.id), &node.problem) {
             findings.add("no_ring", format!("node {id}: {problem}"), None, Some(&id));
         }
     }
 }
 
-fn check_disks(nodes: &[Value], findings: &mut Findings) {
+fn check_disks(nodes: &[NodeHealth], findings: &mut Findings) {
     for node in nodes {
-        let id = cell(&node["id"]);
-        let records = node["idempotency_records"].as_u64().filter(|count| *count >= MANY_IDEMPOTENCY_RECORDS);
+        let id = text_cell(&node.id);
+        let records = node.idempotency_records.filter(|count| *count >= MANY_IDEMPOTENCY_RECORDS);
         let records = records.map(|count| format!(", and holds {count} idempotency records")).unwrap_or_default();
-        if node["disk_full"] == true {
+        if node.disk_full == Some(true) {
             findings.add("disk_full", format!("the disk of node {id} is full{records}"), None, Some(&id));
             continue;
         }
-        let disk = &node["disk"];
-        let (Some(all), Some(free)) = (disk["bytes"].as_u64(), disk["available_bytes"].as_u64()) else { continue };
+        let Some(Disk { bytes: all, available_bytes: free }) = node.disk else { continue };
         if free < all / LOW_DISK_DIVISOR {
             let text = format!("the disk of node {id} has {} of {} free{records}", size(free), size(all));
             findings.add("disk_low", text, None, Some(&id));
@@ -302,10 +307,10 @@ fn size(bytes: u64) -> String {
 }
 
 /// Reports clock skew, but only if network delay cannot explain the difference.
-fn check_clocks(nodes: &[Value], findings: &mut Findings) {
-    let read = |node: &Value| {
-        let (ahead, within) = (node["clock"]["ahead_ms"].as_i64()?, node["clock"]["within_ms"].as_i64()?);
-        Some((ahead.saturating_sub(within), ahead.saturating_add(within), cell(&node["id"])))
+fn check_clocks(nodes: &[NodeHealth], findings: &mut Findings) {
+    let read = |node: &NodeHealth| {
+        let &Clock { ahead_ms: ahead, within_ms: within } = node.clock.as_ref()?;
+        Some((ahead.saturating_sub_unsigned(within), ahead.saturating_add_unsigned(within), text_cell(&node.id)))
     };
     let read: Vec<_> = nodes.iter().filter_map(read).collect();
     let first = read.iter().max_by_key(|(least, _, _)| *least);
@@ -320,12 +325,12 @@ fn check_clocks(nodes: &[Value], findings: &mut Findings) {
 
 /// Reports groups that have too few voters when no spare node could join them. If a spare node exists, the admin server
 /// already reports the group as under-replicated.
-fn check_group_sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
-    let wanted = nodes.iter().filter_map(|node| node["min_size"].as_u64()).max().unwrap_or(DEFAULT_MIN_VOTERS);
+fn check_group_sizes(groups: &[Value], nodes: &[NodeHealth], findings: &mut Findings) {
+    let wanted = nodes.iter().filter_map(|node| node.min_size).max().unwrap_or(DEFAULT_MIN_VOTERS);
     for group in groups {
         let (id, members) = (cell(&group["id"]), list(group, "members"));
         let learners = members.iter().filter(|member| member["role"] == "learner").count();
-        let voters = (members.len() - learners) as u64;
+        let voters = members.len() - learners;
         let is_reported = || findings.has(&["under_replicated", "no_majority"], &id);
         // Skip groups with a learner, which will soon become a voter.
         if voters < wanted && learners == 0 && !is_reported() {
@@ -446,6 +451,12 @@ fn sentence(text: &str) -> String {
     format!("{first}{}{stop}", letters.as_str())
 }
 
+/// Reads a part of a health report.
+#[cfg(test)]
+fn parsed<T: serde::de::DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).expect("a part of a health report")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -460,11 +471,11 @@ mod tests {
     fn reports_clock_skew_only_beyond_network_delay() {
         let node = |id: &str, ahead: i64, within: i64| {
             let clock = json!({ "ahead_ms": ahead, "within_ms": within });
-            json!({ "id": id, "clock": clock })
+            parsed::<NodeHealth>(json!({ "id": id, "clock": clock }))
         };
-        let found = |nodes: &[Value]| kinds(|findings| check_clocks(nodes, findings));
+        let found = |nodes: &[NodeHealth]| kinds(|findings| check_clocks(nodes, findings));
         assert!(found(&[]).is_empty());
-        assert!(found(&[node("1", 0, 5), node("2", 900, 5), json!({ "id": "3", "clock": null })]).is_empty());
+        assert!(found(&[node("1", 0, 5), node("2", 900, 5), parsed(json!({ "id": "3", "clock": null }))]).is_empty());
         assert!(found(&[node("1", 0, 5), node("2", 5000, 4000)]).is_empty());
         assert_eq!(found(&[node("1", 0, 5), node("2", -5000, 5)]), ["clocks"]);
     }
@@ -494,7 +505,8 @@ mod tests {
     fn full_disk_names_many_idempotency_records() {
         for (records, is_named) in [(json!(null), false), (json!(9), false), (json!(3_000_000), true)] {
             let mut findings = Findings::default();
-            check_disks(&[json!({ "id": "1", "disk_full": true, "idempotency_records": records })], &mut findings);
+            let node = parsed(json!({ "id": "1", "disk_full": true, "idempotency_records": records }));
+            check_disks(&[node], &mut findings);
             assert_eq!(paragraphs(&findings.by_severity(), "scatterctl").contains("idempotency"), is_named);
         }
     }

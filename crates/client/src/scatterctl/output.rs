@@ -133,10 +133,14 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
 pub(crate) fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),
-        Value::String(text) if text.is_empty() => "-".into(),
-        Value::String(text) => escape::inline(text),
+        Value::String(text) => text_cell(text),
         Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
     }
+}
+
+/// Like [`cell`], for a string.
+pub(crate) fn text_cell(text: &str) -> String {
+    if text.is_empty() { "-".into() } else { escape::inline(text) }
 }
 
 /// Asks the user for confirmation. Fails if standard input is not a terminal.

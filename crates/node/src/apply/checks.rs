@@ -10,7 +10,7 @@ impl Worker {
     pub(super) fn track_checks(&mut self) {
         let Some(work) = self.applier.take_check_work() else { return };
         for (group, check) in &work.verdicts {
-            self.begin_quarantine(&crate::checks::describe(*group, check).to_string());
+            self.begin_quarantine(&serde_json::json!(crate::checks::describe(*group, check)).to_string());
         }
         // A quarantine covers tablets, which several groups can share.
         if work.ends_quarantine || !work.verdicts.is_empty() {

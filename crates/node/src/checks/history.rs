@@ -5,7 +5,6 @@ use parking_lot::Mutex;
 use scatter_core::check::{Check, CheckResult};
 use scatter_core::types::GroupId;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
@@ -27,7 +26,7 @@ pub(crate) struct CheckRecord {
     /// The slot of the last check with a majority. A restart can apply that check and earlier ones again.
     settled_slot: u64,
     /// The last disputed check, unless a majority has agreed since.
-    pub(crate) dispute: Option<Value>,
+    pub(crate) dispute: Option<scatter_status::Check>,
 }
 
 impl CheckRecord {

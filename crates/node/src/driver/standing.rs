@@ -5,14 +5,13 @@ use crate::transport::Transport;
 use scatter_core::lineage::{Hold, Standing};
 use scatter_core::node::Conflict;
 use scatter_core::types::NodeId;
-use serde::Serialize;
 use std::time::Duration;
 
 /// How long a node reports that writes may have been lost.
 const LOSS_REPORT_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A finding about a rolled-back, copied, failing or too small disk, for the node's status and metrics.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskFinding {
     /// One of [`Self::KINDS`].
     pub kind: &'static str,

@@ -96,8 +96,8 @@ impl NodeService {
 
     pub(super) fn status(&self, only: Option<GroupId>) -> ReplyBody {
         // The admin server may read no key, and decides itself which users see the hot ones.
-        let status = crate::status::status(&self.serving, &self.identity, only, |_| true);
-        ReplyBody::Administered { json: status.to_string() }
+        let json = crate::status::document(&self.serving, &self.identity, only, |_| true);
+        ReplyBody::Administered { json }
     }
 
     async fn answer_on_thread(&self, waiter: Waiter, build: fn(&Self) -> ReplyBody) {

@@ -21,7 +21,7 @@ const MIN_SAMPLES: usize = 16;
 const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// The maximum number of listed keys, and of listed partitions.
-pub const MAX_HOT: usize = 5;
+const MAX_HOT: usize = scatter_status::MAX_HOT as usize;
 
 /// The share of the reads or of the writes from which a name is listed, in thousandths.
 const MIN_PERMILLE: u32 = 50;

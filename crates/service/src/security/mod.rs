@@ -4,7 +4,7 @@ mod metrics;
 mod problems;
 mod report;
 
-pub use problems::{SECURITY_PROBLEM_KINDS, SecurityProblem};
+pub use problems::SECURITY_PROBLEM_KINDS;
 pub use report::{ServerReport, TeamCounts, host_name};
 
 use crate::http::Readiness;

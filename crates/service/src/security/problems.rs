@@ -1,8 +1,8 @@
 //! Detects security problems. They appear in the log, `/v1/ring`, the admin page and `scatterctl doctor`.
 
 use super::SecurityContext;
+use scatter_status::SecurityProblem;
 use scatter_tls::{Mode, Port};
-use serde::{Deserialize, Serialize};
 use std::time::SystemTime;
 
 const UNPROTECTED: &str = "unprotected";
@@ -14,15 +14,6 @@ pub const SECURITY_PROBLEM_KINDS: [&str; 3] = [UNPROTECTED, CERTIFICATE, FILES_N
 
 /// A certificate is due for renewal when less than this fraction of its lifetime remains.
 const RENEWAL_THRESHOLD: f64 = 0.25;
-
-/// A security problem of one program, such as an unprotected port or an expiring certificate.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct SecurityProblem {
-    /// One of [`SECURITY_PROBLEM_KINDS`].
-    pub kind: String,
-    /// A description of the problem and how to fix it.
-    pub text: String,
-}
 
 impl SecurityContext {
     /// Returns the current security problems.

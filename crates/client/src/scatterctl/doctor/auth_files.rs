@@ -1,10 +1,9 @@
 //! Reports servers that use different auth files. A revoked token still works at a server with an old file.
 
 use super::{Findings, MAX_LISTED};
-use crate::admin_api::list;
 use crate::connections::Connections;
-use crate::output::cell;
-use serde_json::{Value, json};
+use crate::output::text_cell;
+use scatter_status::{AuthFile, Health};
 use std::collections::BTreeMap;
 
 pub(super) const KIND: &str = "auth_files_differ";
@@ -14,8 +13,8 @@ const GRACE_MS: u64 = 180_000;
 
 /// Returns the auth files of the user's gateways. Those of release 0.4.0, and those without a file, report nothing to
 /// the nodes.
-pub(super) async fn of_gateways(connections: &Connections, health: &Value) -> Vec<Value> {
-    if list(health, "auth_files").is_empty() {
+pub(super) async fn of_gateways(connections: &Connections, health: &Health) -> Vec<AuthFile> {
+    if health.auth_files.is_empty() {
         return Vec::new();
     }
     let gateways = connections.each_gateway().unwrap_or_default();
@@ -23,19 +22,19 @@ pub(super) async fn of_gateways(connections: &Connections, health: &Value) -> Ve
         let file = remote.current_user().await.ok()?.get("file")?.clone();
         let since = file["since"].as_str().and_then(|since| humantime::parse_rfc3339(since).ok());
         let age_ms = since.map(|since| since.elapsed().unwrap_or_default().as_millis() as u64);
-        Some(json!({ "server": remote.url(), "sha256": file["sha256"], "age_ms": age_ms }))
+        Some(AuthFile { server: remote.url().to_owned(), sha256: file["sha256"].as_str().map(str::to_owned), age_ms })
     }));
     files.await.into_iter().flatten().collect()
 }
 
 /// Adds one line for each file, the most recent first, unless all servers have the same one.
-pub(super) fn check(health: &Value, gateways: &[Value], findings: &mut Findings, notes: &mut Findings) {
+pub(super) fn check(health: &Health, gateways: &[AuthFile], findings: &mut Findings, notes: &mut Findings) {
     // A restart loads the same file again, so a file is as old as its oldest copy.
     let mut files = BTreeMap::<Option<&str>, (Option<u64>, Vec<String>)>::new();
-    for report in list(health, "auth_files").iter().chain(gateways) {
-        let (age_ms, servers) = files.entry(report["sha256"].as_str()).or_default();
-        *age_ms = report["age_ms"].as_u64().max(*age_ms);
-        servers.push(cell(&report["server"]));
+    for report in health.auth_files.iter().chain(gateways) {
+        let (age_ms, servers) = files.entry(report.sha256.as_deref()).or_default();
+        *age_ms = report.age_ms.max(*age_ms);
+        servers.push(text_cell(&report.server));
     }
     if files.len() < 2 {
         return;
@@ -56,15 +55,18 @@ pub(super) fn check(health: &Value, gateways: &[Value], findings: &mut Findings,
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::parsed;
+    use serde_json::{Value, json};
 
     #[test]
     fn a_difference_becomes_a_problem_once_the_new_file_had_time_to_spread() {
         let file =
             |server: &str, hash: &str, age_ms: u64| json!({ "server": server, "sha256": hash, "age_ms": age_ms });
         let run = |new_ms: u64, gateway: Value| {
-            let health = json!({ "auth_files": [file("node 1", "new", new_ms), file("node 2", "new", 5)] });
+            let health =
+                json!({ "auth_files": [file("node 1", "new", new_ms), file("node 2", "new", 5)], "nodes": [] });
             let (mut findings, mut notes) = (Findings::default(), Findings::default());
-            check(&health, &[gateway], &mut findings, &mut notes);
+            check(&parsed(health), &[parsed(gateway)], &mut findings, &mut notes);
             [findings, notes].map(|all| Vec::from_iter(all.0.into_values().flat_map(|it| it.what)))
         };
         assert_eq!(run(GRACE_MS, file("gateway", "new", 1)).concat(), [""; 0]);

@@ -1,9 +1,9 @@
 //! Reports repeated elections, nodes that cannot reach a leader, and a leader zone that has no effect.
 
-use super::{Findings, is_reachable};
-use crate::admin_api::list;
-use crate::output::cell;
+use super::{Findings, is_reachable, switch};
+use crate::output::text_cell;
 use scatter_protocol::placement::canonical;
+use scatter_status::NodeHealth;
 use serde_json::Value;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,17 +29,16 @@ struct Elections {
 }
 
 /// Adds a note for each group with repeated elections. It is no finding, because it outlasts its cause.
-pub(super) fn check_elections(statuses: &[Value], notes: &mut Findings) {
+pub(super) fn check_elections(statuses: &[NodeHealth], notes: &mut Findings) {
     let mut groups: BTreeMap<String, Elections> = BTreeMap::new();
     for node in statuses {
-        for report in list(node, "elections") {
-            let number = |field: &str| report[field].as_u64().unwrap_or(0);
-            let group = groups.entry(cell(&report["group"])).or_default();
-            group.ballots = group.ballots.saturating_add(number("ballots"));
-            group.won = group.won.saturating_add(number("won"));
-            group.first_ago_ms = group.first_ago_ms.max(number("first_ago_ms"));
-            group.last_ago_ms = group.last_ago_ms.into_iter().chain([number("last_ago_ms")]).min();
-            group.candidates.push(cell(&node["id"]));
+        for report in &node.elections {
+            let group = groups.entry(text_cell(&report.group)).or_default();
+            group.ballots = group.ballots.saturating_add(report.ballots);
+            group.won = group.won.saturating_add(report.won);
+            group.first_ago_ms = group.first_ago_ms.max(report.first_ago_ms);
+            group.last_ago_ms = group.last_ago_ms.into_iter().chain([report.last_ago_ms]).min();
+            group.candidates.push(text_cell(&node.id));
         }
     }
     let mut groups = Vec::from_iter(groups);
@@ -59,33 +58,33 @@ pub(super) fn check_elections(statuses: &[Value], notes: &mut Findings) {
 }
 
 /// Adds a finding for each node that is cut off from a running leader. A group without one has a finding of its own.
-pub(super) fn check_reachability(groups: &[Value], statuses: &[Value], findings: &mut Findings) {
-    let by_id: BTreeMap<&str, &Value> = statuses.iter().filter_map(|it| Some((it["id"].as_str()?, it))).collect();
+pub(super) fn check_reachability(groups: &[Value], statuses: &[NodeHealth], findings: &mut Findings) {
+    let by_id: BTreeMap<&str, &NodeHealth> = statuses.iter().map(|it| (it.id.as_str(), it)).collect();
     let leaders = groups.iter().filter_map(|group| {
         let leader = group["leader"].as_str()?;
-        let is_deposed = list(by_id.get(leader)?, "leaderless").iter().any(|it| it["group"] == group["id"]);
+        let is_deposed = by_id.get(leader)?.leaderless.iter().any(|it| group["id"] == it.group);
         (!is_deposed).then_some((group["id"].as_str()?, leader))
     });
     let leaders: BTreeMap<&str, &str> = leaders.collect();
     let led: BTreeMap<&str, &str> = leaders.iter().rev().map(|(group, leader)| (*leader, *group)).collect();
     let error = |from: &str, to: &str| {
-        let link = list(by_id.get(from)?, "broken_links").iter().find(|link| link["node"] == to)?;
-        Some(format!(": {}", cell(&link["text"])))
+        let link = by_id.get(from)?.broken_links.iter().flatten().find(|link| link.node == to)?;
+        Some(format!(": {}", text_cell(&link.text)))
     };
     for (id, node) in &by_id {
         let mut named = BTreeSet::new();
-        for replica in list(node, "leaderless") {
-            let group = cell(&replica["group"]);
+        for replica in &node.leaderless {
+            let group = text_cell(&replica.group);
             let Some(leader) = leaders.get(group.as_str()).filter(|leader| named.insert(**leader)) else { continue };
-            let seconds = replica["for_ms"].as_u64().unwrap_or(0) / 1000;
+            let seconds = replica.for_ms / 1000;
             let error = error(leader, id).or_else(|| error(id, leader)).unwrap_or_default();
             let text = format!(
                 "node {id} has known no leader of group {group} for {seconds} s, but node {leader} leads it{error}"
             );
             findings.add(UNREACHABLE_KIND, text, Some(&group), Some(id));
         }
-        for link in list(node, "broken_forwarding") {
-            let (leader, error) = (cell(&link["node"]), cell(&link["text"]));
+        for link in &node.broken_forwarding {
+            let (leader, error) = (text_cell(&link.node), text_cell(&link.text));
             let Some(group) = led.get(leader.as_str()) else { continue };
             let text =
                 format!("node {id} cannot connect to node {leader} to forward requests for group {group}: {error}");
@@ -95,8 +94,10 @@ pub(super) fn check_reachability(groups: &[Value], statuses: &[Value], findings:
 }
 
 /// Adds a note if `policy.leader_zone` is set but cannot apply. `nodes` comes from `/v1/nodes`.
-pub(super) fn check_zone(nodes: &[Value], statuses: &[Value], notes: &mut Findings) {
-    let zone_of = |status: &Value| canonical(status["settings"]["policy.leader_zone"].as_str().unwrap_or_default());
+pub(super) fn check_zone(nodes: &[Value], statuses: &[NodeHealth], notes: &mut Findings) {
+    let zone_of = |status: &NodeHealth| {
+        canonical(status.settings.get("policy.leader_zone").and_then(Value::as_str).unwrap_or_default())
+    };
     let zones: BTreeSet<String> = statuses.iter().map(zone_of).filter(|zone| !zone.is_empty()).collect();
     if zones.is_empty() {
         return;
@@ -112,11 +113,11 @@ pub(super) fn check_zone(nodes: &[Value], statuses: &[Value], notes: &mut Findin
         );
     }
     // A node that has not sent its status has no settings.
-    for status in statuses.iter().filter(|status| status["settings"].is_object()) {
-        let id = cell(&status["id"]);
+    for status in statuses.iter().filter(|status| !status.settings.is_empty()) {
+        let id = text_cell(&status.id);
         if zone_of(status).is_empty() {
             notes.add(ZONE_KIND, format!("node {id} has no `policy.leader_zone`"), None, Some(&id));
-        } else if status["settings"]["policy.leaders"] == false {
+        } else if switch(status, "policy.leaders") == Some(false) {
             notes.add(ZONE_KIND, format!("node {id} has `policy.leaders` off"), None, Some(&id));
         }
     }
@@ -125,6 +126,7 @@ pub(super) fn check_zone(nodes: &[Value], statuses: &[Value], notes: &mut Findin
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::parsed;
     use serde_json::json;
 
     fn texts(check: impl FnOnce(&mut Findings)) -> Vec<String> {
@@ -138,10 +140,12 @@ mod tests {
         let node = |id: &str, (ballots, won): (u64, u64), ago: u64| {
             let report =
                 json!({ "group": "g", "ballots": ballots, "won": won, "first_ago_ms": ago * 9, "last_ago_ms": ago });
-            json!({ "id": id, "elections": [report] })
+            parsed::<NodeHealth>(json!({ "id": id, "elections": [report] }))
         };
         let found = |one, other| {
-            texts(|it| check_elections(&[node("1", one, 2000), node("2", other, 5000), json!({ "id": "old" })], it))
+            texts(|it| {
+                check_elections(&[node("1", one, 2000), node("2", other, 5000), parsed(json!({ "id": "old" }))], it)
+            })
         };
         let expected = "group g had 5 elections in the last 45 s, of which 4 succeeded; the latest began 2 s ago, and \
                         the candidates were on node 1, node 2";
@@ -157,7 +161,7 @@ mod tests {
         let cut_off = json!({ "id": "1", "leaderless": leaderless, "broken_forwarding": links });
         let found = |leader: Value, status: Value| {
             let groups = ["g", "h"].map(|id| json!({ "id": id, "leader": leader }));
-            texts(|it| check_reachability(&groups, &[cut_off.clone(), status], it))
+            texts(|it| check_reachability(&groups, &[cut_off.clone(), status].map(parsed), it))
         };
         let expected = [
             "node 1 has known no leader of group g for 7 s, but node 2 leads it: silent",
@@ -176,7 +180,7 @@ mod tests {
     fn explains_why_the_leader_zone_has_no_effect() {
         let nodes = [json!({ "zone": "East", "state": "alive" }), json!({ "zone": "west", "state": "dead" })];
         let found = |settings: Value| {
-            let statuses = [json!({ "id": "1", "settings": settings }), json!({ "id": "silent" })];
+            let statuses = [json!({ "id": "1", "settings": settings }), json!({ "id": "silent" })].map(parsed);
             texts(|it| check_zone(&nodes, &statuses, it))
         };
         assert_eq!(found(json!({ "policy.leader_zone": "" })), [""; 0]);
@@ -185,8 +189,11 @@ mod tests {
         assert_eq!(found(json!({ "policy.leader_zone": "west" })), [expected]);
         let expected = "node 1 has `policy.leaders` off";
         assert_eq!(found(json!({ "policy.leader_zone": "east", "policy.leaders": false })), [expected]);
-        let mixed =
-            [json!({ "settings": { "policy.leader_zone": "east" } }), json!({ "id": "old", "settings": { "a": 1 } })];
+        let mixed = [
+            json!({ "id": "1", "settings": { "policy.leader_zone": "east" } }),
+            json!({ "id": "old", "settings": { "a": 1 } }),
+        ];
+        let mixed = mixed.map(parsed);
         assert_eq!(texts(|it| check_zone(&nodes, &mixed, it)), ["node old has no `policy.leader_zone`"]);
     }
 }

@@ -2,33 +2,25 @@
 //!
 //! The warning does not change the exit code, because it lasts for days and the rollout that fixes it must not wait.
 
-use super::Findings;
 use super::loss_model::{FEWEST_VOTERS, Model, YEAR_SECONDS};
+use super::{Findings, switch};
 use crate::admin_api::list;
 use scatter_protocol::types::FeatureLevel;
-use serde::Deserialize;
+use scatter_status::{Lifetimes, NodeHealth};
+use serde::Deserialize as _;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const KIND: &str = "short_lifetimes";
 
 /// Fewer departures than this say nothing about lifetimes.
-const MIN_DEPARTURES: u32 = 3;
+const MIN_DEPARTURES: usize = 3;
 
 /// The wait before a repair that is assumed with `policy.short_lived_nodes`.
 const SHORT_WAIT_SECONDS: f64 = 2.0;
 
 /// The largest group size that is suggested.
 const MAX_SUGGESTED_SIZE: usize = 15;
-
-/// A node's `lifetimes` in `/v1/health`.
-#[derive(Deserialize)]
-struct Report {
-    departures: u32,
-    node_seconds: f64,
-    wait_seconds: f64,
-    copy_seconds: f64,
-}
 
 impl Model {
     /// Returns the smallest safe group size. Even sizes tolerate no more failures than the next smaller size.
@@ -43,20 +35,20 @@ fn lower_limit(count: f64) -> f64 {
 }
 
 /// Adds a note if the groups of `/v1/ring` are unsafe at the lifetimes that the `nodes` of `/v1/health` report.
-pub(super) fn check(ring: &Value, nodes: &[Value], notes: &mut Findings) {
-    let reports: Vec<Report> = nodes.iter().filter_map(|node| Report::deserialize(&node["lifetimes"]).ok()).collect();
+pub(super) fn check(ring: &Value, nodes: &[NodeHealth], notes: &mut Findings) {
+    let reports: Vec<&Lifetimes> = nodes.iter().filter_map(|node| node.lifetimes.as_ref()).collect();
     // All nodes see the same departures, so a sum would overstate the evidence.
     let Some(longest) = reports.iter().max_by(|a, b| a.node_seconds.total_cmp(&b.node_seconds)) else { return };
-    let Report { departures, node_seconds, .. } = *longest;
+    let Lifetimes { departures, node_seconds, .. } = **longest;
     if departures < MIN_DEPARTURES || node_seconds <= 0.0 {
         return;
     }
     let wait = reports.iter().map(|report| report.wait_seconds).fold(0.0, f64::max);
     let copy = reports.iter().map(|report| report.copy_seconds).fold(0.0, f64::max);
-    let rate = f64::from(departures) / node_seconds;
+    let rate = departures as f64 / node_seconds;
     let floor = demotion_floor(nodes);
-    let mut settings = nodes.iter().filter_map(|node| node.get("settings"));
-    let is_short_lived = settings.all(|settings| settings["policy.short_lived_nodes"] == true);
+    let mut with_settings = nodes.iter().filter(|node| !node.settings.is_empty());
+    let is_short_lived = with_settings.all(|node| switch(node, "policy.short_lived_nodes") == Some(true));
     let likely = Model {
         nodes: nodes.len(),
         departures_per_node_second: rate,
@@ -64,7 +56,7 @@ pub(super) fn check(ring: &Value, nodes: &[Value], notes: &mut Findings) {
         copy_seconds: copy,
         demotes_to: floor.filter(|_| is_short_lived),
     };
-    let optimistic = Model { departures_per_node_second: lower_limit(departures.into()) / node_seconds, ..likely };
+    let optimistic = Model { departures_per_node_second: lower_limit(departures as f64) / node_seconds, ..likely };
     let sets = voter_sets(ring, nodes.len());
     let Some(smallest) = sets.keys().next() else { return };
     let seconds_to_loss = |model: Model| {
@@ -88,11 +80,11 @@ pub(super) fn check(ring: &Value, nodes: &[Value], notes: &mut Findings) {
 }
 
 /// Returns how many voters demotions would leave, or `None` if the feature level or a setting forbids them.
-fn demotion_floor(nodes: &[Value]) -> Option<usize> {
-    let level = nodes.iter().filter_map(|node| node["feature_level"].as_u64()).min()?;
-    let min_sizes = nodes.iter().filter_map(|node| usize::deserialize(&node["min_size"]).ok());
-    let repairs = nodes.iter().all(|node| node["settings"]["policy.resilience"] != false);
-    (repairs && level >= u64::from(FeatureLevel::GROWTH.0)).then(|| min_sizes.fold(FEWEST_VOTERS, usize::max))
+fn demotion_floor(nodes: &[NodeHealth]) -> Option<usize> {
+    let level = nodes.iter().filter_map(|node| node.feature_level).min()?;
+    let min_sizes = nodes.iter().filter_map(|node| node.min_size);
+    let repairs = nodes.iter().all(|node| switch(node, "policy.resilience") != Some(false));
+    (repairs && level >= FeatureLevel::GROWTH.0).then(|| min_sizes.fold(FEWEST_VOTERS, usize::max))
 }
 
 /// Counts the distinct sets of voters by their size. Groups with the same voters fail together. Learners count up to
@@ -137,6 +129,7 @@ fn span(seconds: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::parsed;
     use scatter_core::rng::Rng;
     use serde_json::json;
 
@@ -148,16 +141,18 @@ mod tests {
     fn warning_with(node: &Value, size: usize, departures: u32, node_hours: f64, [wait, copy]: [f64; 2]) -> String {
         let node = |departures: u32, hours: f64| {
             let mut node = node.clone();
+            node["id"] = json!("1");
             node["lifetimes"] = json!({
-                "departures": departures, "node_seconds": hours * 3600.0, "wait_seconds": wait, "copy_seconds": copy,
+                "nodes": size, "departures": departures, "node_seconds": hours * 3600.0,
+                "wait_seconds": wait, "copy_seconds": copy,
             });
             node
         };
         let mut members: Vec<Value> = (0..size).map(|node| json!({ "node": node.to_string() })).collect();
         members.push(json!({ "node": "new", "role": "learner" }));
-        let nodes = [node(0, 0.0), node(departures, node_hours), node(departures, node_hours), json!({})];
+        let nodes = [node(0, 0.0), node(departures, node_hours), node(departures, node_hours), json!({ "id": "old" })];
         let (group, mut notes) = (json!({ "members": members }), Findings::default());
-        check(&json!({ "groups": [group, group] }), &nodes, &mut notes);
+        check(&json!({ "groups": [group, group] }), &nodes.map(parsed), &mut notes);
         notes.0.remove(KIND).unwrap_or_default().what.join("\n")
     }
 

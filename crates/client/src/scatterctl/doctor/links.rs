@@ -1,33 +1,33 @@
 //! Reports broken network links between running servers.
 
 use super::Findings;
-use crate::admin_api::list;
 use crate::connections::Connections;
-use crate::output::cell;
+use crate::output::text_cell;
 use crate::response::Problem;
 use crate::server::Server;
+use scatter_status::Health;
 use scatter_wire::path::{NEW_CONNECTIONS_FAIL, PathError};
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 const KIND: &str = "broken_link";
 
 /// Adds the broken links of the admin server and the nodes in `/v1/health`. A node that is missing there is
 /// unreachable, which has a finding of its own. Links to such a node count only if they prove that it runs.
-pub(super) fn check(health: &Value, findings: &mut Findings) {
-    let (nodes, lossy) = (list(health, "nodes"), PathError::DropsLargePackets.to_string());
-    let reports = nodes.iter().map(|node| (format!("node {}", cell(&node["id"])), node));
+pub(super) fn check(health: &Health, findings: &mut Findings) {
+    let (nodes, lossy) = (&health.nodes, PathError::DropsLargePackets.to_string());
+    let reports = nodes.iter().map(|node| (Some(&node.id), node.broken_links.as_deref().unwrap_or_default()));
     let (mut links, mut lossy_links) = (Vec::new(), BTreeMap::<String, usize>::new());
     let mut ends = BTreeMap::<String, usize>::new();
-    for (from, report) in reports.chain([("the admin server".to_owned(), health)]) {
-        for link in list(report, "broken_links") {
-            let (to, text) = (cell(&link["node"]), cell(&link["text"]));
+    for (id, report) in reports.chain([(None, &health.broken_links[..])]) {
+        let from = id.map_or_else(|| "the admin server".to_owned(), |id| format!("node {}", text_cell(id)));
+        for link in report {
+            let (to, text) = (text_cell(&link.node), text_cell(&link.text));
             let is_lossy = text.starts_with(&lossy);
             *lossy_links.entry(to.clone()).or_default() += usize::from(is_lossy);
-            for end in [&report["id"], &link["node"]].into_iter().filter_map(Value::as_str) {
-                *ends.entry(end.to_owned()).or_default() += usize::from(is_lossy);
+            for end in id.into_iter().chain([&link.node]) {
+                *ends.entry(end.clone()).or_default() += usize::from(is_lossy);
             }
-            if is_lossy || text.starts_with(NEW_CONNECTIONS_FAIL) || nodes.iter().any(|it| it["id"] == link["node"]) {
+            if is_lossy || text.starts_with(NEW_CONNECTIONS_FAIL) || nodes.iter().any(|it| it.id == link.node) {
                 links.push((format!("the link from {from} to node {to} is broken: {text}"), to));
             }
         }
@@ -62,6 +62,7 @@ pub(super) async fn check_gateway(connections: &Connections, findings: &mut Find
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::parsed;
     use serde_json::json;
 
     #[test]
@@ -69,7 +70,7 @@ mod tests {
         let links = json!([{ "node": "3", "text": PathError::DropsLargePackets.to_string() }]);
         let nodes = ["1", "2"].map(|id| json!({ "id": id, "broken_links": links }));
         let mut findings = Findings::default();
-        check(&json!({ "nodes": nodes }), &mut findings);
+        check(&parsed(json!({ "nodes": nodes })), &mut findings);
         assert_eq!(findings.0[KIND].what[0], "node 3 loses large packets on its links with 2 servers; check its MTU");
         assert_eq!(findings.0[KIND].nodes, ["3"; 3]);
     }
@@ -79,7 +80,7 @@ mod tests {
         let links = json!([{ "node": "2", "text": "silent" }, { "node": "3", "text": "refused" }]);
         let health = json!({ "broken_links": links, "nodes": [{ "id": "1", "broken_links": links }, { "id": "2" }] });
         let mut findings = Findings::default();
-        check(&health, &mut findings);
+        check(&parsed(health), &mut findings);
         let expected =
             ["node 1", "the admin server"].map(|it| format!("the link from {it} to node 2 is broken: silent"));
         assert_eq!(findings.0["broken_link"].what, expected);

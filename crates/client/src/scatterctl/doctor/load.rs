@@ -7,13 +7,14 @@ use super::Findings;
 use crate::admin_api::list;
 use crate::load::percent;
 use crate::output::cell;
+use scatter_status::NodeHealth;
 use serde_json::Value;
 
 /// A node above this load is busy and has no capacity to spare.
 const BUSY_PERMILLE: u64 = 700;
 
 /// Returns the notes about load, given the node lists from `/v1/nodes` and `/v1/health`.
-pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
+pub(super) fn notes(nodes: &[Value], health: &[NodeHealth]) -> Findings {
     let mut notes = Findings::default();
     let running = nodes.iter().filter(|node| node["state"] != "dead" && node["state"] != "unreachable");
     running.clone().for_each(|node| note_shedding(node, &mut notes));
@@ -37,7 +38,7 @@ pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
         if permille.as_u64().is_some_and(|permille| permille > BUSY_PERMILLE) {
             continue;
         }
-        let obstacle = obstacle(node, health.iter().find(|health| health["id"] == node["id"]));
+        let obstacle = obstacle(node, health.iter().find(|health| node["id"] == health.id));
         has_spare_capacity |= obstacle.is_none();
         let (kind, text) = match obstacle {
             Some(obstacle) => ("unusable_node", format!("node {id} takes no load from others: {obstacle}")),
@@ -134,10 +135,10 @@ fn note_hot_spot(node: &Value, notes: &mut Findings) -> bool {
 }
 
 /// Returns the reason why a node with spare capacity cannot take load, if there is one.
-fn obstacle(node: &Value, health: Option<&Value>) -> Option<String> {
+fn obstacle(node: &Value, health: Option<&NodeHealth>) -> Option<String> {
     if node["state"] != "alive" {
         Some(format!("it is {}", cell(&node["state"])))
-    } else if health.is_some_and(|health| health["disk_full"] == true) {
+    } else if health.is_some_and(|health| health.disk_full == Some(true)) {
         Some("its disk is full".to_owned())
     } else if node["degraded"].is_object() {
         Some("it is degraded".to_owned())

@@ -3,10 +3,11 @@
 //! The warning does not change the exit code, because rolling upgrades wait for `doctor` to succeed after each node.
 
 use super::{Findings, MAX_LISTED};
-use crate::admin_api::{list, query};
+use crate::admin_api::query;
 use crate::connections::Connections;
-use crate::output::cell;
+use crate::output::text_cell;
 use crate::server::Server;
+use scatter_status::{Health, NodeHealth};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -25,16 +26,18 @@ pub(super) async fn gateway_version(connections: &Connections) -> Option<Value> 
 }
 
 /// Adds one line for each release, unless the gateway and all servers in `/v1/health` run the same one.
-pub(super) fn check(health: &Value, gateway: Option<&Value>, notes: &mut Findings) {
-    let others = [("the admin server", health.get("version").and(Some(health))), ("the gateway", gateway)];
-    let others = others.into_iter().filter_map(|(name, report)| Some((name.to_owned(), report?)));
-    // Every release reports `min_size`, so a node with neither field has not replied.
-    let has_replied = |node: &&Value| !node["version"].is_null() || !node["min_size"].is_null();
-    let nodes =
-        list(health, "nodes").iter().filter(has_replied).map(|node| (format!("node {}", cell(&node["id"])), node));
+pub(super) fn check(health: &Health, gateway: Option<&Value>, notes: &mut Findings) {
     let mut releases: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (name, report) in others.chain(nodes) {
-        releases.entry(release(report)).or_default().push(name);
+    let mut add = |name: &str, version, commit| releases.entry(release(version, commit)).or_default().push(name.into());
+    if health.version.is_some() {
+        add("the admin server", health.version.as_deref(), health.commit.as_deref());
+    }
+    if let Some(gateway) = gateway {
+        add("the gateway", gateway["version"].as_str(), gateway["commit"].as_str());
+    }
+    // Every release reports `min_size`, so a node with neither field has not replied.
+    for node in health.nodes.iter().filter(|node| node.version.is_some() || node.min_size.is_some()) {
+        add(&format!("node {}", text_cell(&node.id)), node.version.as_deref(), node.commit.as_deref());
     }
     if releases.len() == 1 {
         return;
@@ -48,36 +51,38 @@ pub(super) fn check(health: &Value, gateway: Option<&Value>, notes: &mut Finding
 }
 
 /// Adds a note for each node in `/v1/health` that holds the feature level.
-pub(super) fn check_held_level(nodes: &[Value], notes: &mut Findings) {
-    let reached = nodes.iter().filter_map(|node| node["feature_level"].as_u64()).max().unwrap_or(0);
+pub(super) fn check_held_level(nodes: &[NodeHealth], notes: &mut Findings) {
+    let reached = nodes.iter().filter_map(|node| node.feature_level).max().unwrap_or(0);
     for node in nodes {
-        let (id, Some(held)) = (cell(&node["id"]), node["held_level"].as_u64()) else { continue };
+        let (id, Some(held)) = (text_cell(&node.id), node.held_level) else { continue };
         let late = if reached > held { format!(", but a group already has level {reached}") } else { String::new() };
         notes.add(HELD_KIND, format!("node {id} holds the feature level at {held}{late}"), None, Some(&id));
     }
 }
 
-fn release(report: &Value) -> String {
-    match (&report["version"], &report["commit"]) {
-        (Value::Null, _) => "an early release that reports no version".to_owned(),
-        (version, Value::Null) => format!("release {}", cell(version)),
-        (version, commit) => format!("release {} ({})", cell(version), cell(commit)),
+fn release(version: Option<&str>, commit: Option<&str>) -> String {
+    match (version.map(text_cell), commit.map(text_cell)) {
+        (None, _) => "an early release that reports no version".to_owned(),
+        (Some(version), None) => format!("release {version}"),
+        (Some(version), Some(commit)) => format!("release {version} ({commit})"),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::parsed;
     use serde_json::json;
 
     fn lines(health: &Value, gateway: Option<&Value>) -> Vec<String> {
         let mut notes = Findings::default();
-        check(health, gateway, &mut notes);
+        check(&parsed(health.clone()), gateway, &mut notes);
         notes.0.into_values().flat_map(|note| note.what).collect()
     }
 
     fn health(nodes: usize) -> Value {
-        let nodes = Vec::from_iter((1..=nodes).map(|id| json!({ "id": id, "version": "2", "commit": "a" })));
+        let nodes =
+            Vec::from_iter((1..=nodes).map(|id| json!({ "id": id.to_string(), "version": "2", "commit": "a" })));
         json!({ "version": "2", "commit": "a", "nodes": nodes })
     }
 
@@ -85,17 +90,20 @@ mod tests {
     fn one_release_is_no_mix() {
         let gateway = json!({ "version": "2", "commit": "a" });
         assert!(lines(&health(3), Some(&gateway)).is_empty());
-        assert!(lines(&json!({}), Some(&gateway)).is_empty(), "an admin server without a report does not count");
+        assert!(
+            lines(&json!({ "nodes": [] }), Some(&gateway)).is_empty(),
+            "an admin server without a report does not count"
+        );
         let mut health = health(3);
-        health["nodes"][0] = json!({ "id": 1, "version": null, "min_size": null });
+        health["nodes"][0] = json!({ "id": "1", "version": null, "min_size": null });
         assert!(lines(&health, None).is_empty(), "a node that has not replied does not count");
     }
 
     #[test]
     fn servers_are_grouped_by_version_and_commit() {
         let mut health = health(4);
-        health["nodes"][0] = json!({ "id": 1, "version": null, "min_size": 3 });
-        health["nodes"][1] = json!({ "id": 2, "version": "1" });
+        health["nodes"][0] = json!({ "id": "1", "version": null, "min_size": 3 });
+        health["nodes"][1] = json!({ "id": "2", "version": "1" });
         health["nodes"][2]["commit"] = "b".into();
         let expected = [
             "an early release that reports no version: node 1",

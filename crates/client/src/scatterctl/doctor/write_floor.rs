@@ -2,28 +2,28 @@
 //!
 //! The note changes neither the exit code nor the verdict, because it describes a setting and not a fault.
 
-use super::Findings;
 use super::lifetimes::voter_sets;
 use super::loss_model::FEWEST_VOTERS;
+use super::{Findings, switch};
 use scatter_protocol::types::FeatureLevel;
-use serde::Deserialize as _;
+use scatter_status::NodeHealth;
 use serde_json::Value;
 
 const KIND: &str = "write_floor";
 
 /// Adds the note for the groups of `/v1/ring` and the `nodes` of `/v1/health`.
-pub(super) fn check(ring: &Value, nodes: &[Value], notes: &mut Findings) {
-    let values = |key: &str| Vec::from_iter(nodes.iter().filter_map(|node| node["settings"][key].as_bool()));
+pub(super) fn check(ring: &Value, nodes: &[NodeHealth], notes: &mut Findings) {
+    let values = |key: &str| Vec::from_iter(nodes.iter().filter_map(|node| switch(node, key)));
     let (short_lived, repairs) = (values("policy.short_lived_nodes"), values("policy.resilience"));
-    let level = nodes.iter().filter_map(|node| node["feature_level"].as_u64()).min();
-    let is_pending = level.is_some_and(|level| level < u64::from(FeatureLevel::GROWTH.0));
+    let level = nodes.iter().filter_map(|node| node.feature_level).min();
+    let is_pending = level.is_some_and(|level| level < FeatureLevel::GROWTH.0);
     // Release 0.3.0 does not report the setting, and its operators need the note before they upgrade.
     let demotes = match short_lived.len() {
         0 => is_pending,
         known => 2 * short_lived.iter().filter(|is_on| **is_on).count() >= known,
     };
     let Some(size) = voter_sets(ring, nodes.len()).into_keys().next_back() else { return };
-    let min_sizes = nodes.iter().filter_map(|node| usize::deserialize(&node["min_size"]).ok());
+    let min_sizes = nodes.iter().filter_map(|node| node.min_size);
     let floor = min_sizes.fold(FEWEST_VOTERS, usize::max);
     let (fewest, usual) = (floor / 2 + 1, size / 2 + 1);
     if demotes && fewest < usual && (repairs.is_empty() || repairs.contains(&true)) {
@@ -41,12 +41,13 @@ pub(super) fn check(ring: &Value, nodes: &[Value], notes: &mut Findings) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::parsed;
     use serde_json::json;
 
     fn note(size: usize, is_on: Option<bool>, level: u16, min_size: usize) -> String {
         let members = Value::from_iter((0..size).map(|id| json!({ "node": id.to_string(), "role": "follower" })));
         let settings = json!({ "policy.short_lived_nodes": is_on });
-        let node = json!({ "settings": settings, "feature_level": level, "min_size": min_size });
+        let node = parsed(json!({ "id": "1", "settings": settings, "feature_level": level, "min_size": min_size }));
         let mut notes = Findings::default();
         check(&json!({ "groups": [{ "members": members }] }), &vec![node; size], &mut notes);
         notes.0.get(KIND).map(|note| note.what.concat()).unwrap_or_default()

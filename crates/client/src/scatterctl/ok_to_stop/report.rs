@@ -1,10 +1,10 @@
 //! Fetches the cluster's state from the admin server, and waits out that server's caches.
 
-use crate::admin_api::query;
-use crate::error::{Exit, Failure};
+use crate::admin_api::{get, unreadable};
+use crate::error::Failure;
 use crate::remote::Remote;
+use scatter_status::{Health, NodeHealth};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use std::time::Duration;
 
 /// The interval between requests for a new health report.
@@ -18,30 +18,6 @@ pub(super) struct Report {
     pub(super) target_size: Option<usize>,
     pub(super) problems: Vec<Finding>,
     pub(super) nodes: Vec<Node>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct NodeHealth {
-    pub(super) id: String,
-    /// Admin servers before 0.5.0 omit the uptime.
-    pub(super) up_ms: Option<u64>,
-    pub(super) unready: Option<String>,
-    pub(super) disk_full: Option<bool>,
-    pub(super) failed_checks: Vec<FailedCheck>,
-    pub(super) broken_links: Vec<BrokenLink>,
-    pub(super) disk_findings: Vec<Finding>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct FailedCheck {
-    pub(super) group: String,
-    pub(super) result: String,
-    pub(super) diverged: Option<Vec<String>>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct BrokenLink {
-    pub(super) node: String,
 }
 
 #[derive(Deserialize)]
@@ -90,12 +66,6 @@ pub(super) struct Replica {
 }
 
 #[derive(Deserialize)]
-struct Health {
-    at_ms: u64,
-    nodes: Vec<NodeHealth>,
-}
-
-#[derive(Deserialize)]
 struct Ring {
     groups: Vec<Group>,
     target_size: Option<usize>,
@@ -123,7 +93,7 @@ impl Poller {
             if self.health_at_ms.is_some() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let Health { at_ms, nodes: health } = get(remote, "/v1/health", "nodes").await?;
+            let (at_ms, health) = complete(get(remote, "/v1/health", "nodes").await?)?;
             if self.health_at_ms.replace(at_ms).is_some_and(|before| before != at_ms) {
                 let Ring { groups, target_size, problems } = get(remote, "/v1/ring", "groups").await?;
                 let Nodes { nodes } = get(remote, "/v1/nodes", "nodes").await?;
@@ -133,8 +103,13 @@ impl Poller {
     }
 }
 
-async fn get<T: DeserializeOwned>(remote: &Remote, path: &str, field: &str) -> Result<T, Failure> {
-    serde_json::from_value(query(remote, remote.get(path), field).await?).map_err(|error| {
-        Failure::new(Exit::Error, format!("cannot read {path}: {error}; the admin server must run 0.3.0 or later"))
-    })
+/// Returns the time and the nodes of a health report. Fails if a list of faults is missing, which is not an empty list.
+pub(super) fn complete(Health { at_ms, nodes, .. }: Health) -> Result<(u64, Vec<NodeHealth>), Failure> {
+    let missing = |field| unreadable("/v1/health", format!("missing field `{field}`"));
+    for node in &nodes {
+        node.failed_checks.as_ref().ok_or_else(|| missing("failed_checks"))?;
+        node.broken_links.as_ref().ok_or_else(|| missing("broken_links"))?;
+        node.disk_findings.as_ref().ok_or_else(|| missing("disk_findings"))?;
+    }
+    Ok((at_ms.ok_or_else(|| missing("at_ms"))?, nodes))
 }

@@ -100,7 +100,7 @@ fn a_dead_node_may_stop_unless_a_partition_could_hide_it() {
 
 #[test]
 fn the_remaining_voters_must_reach_each_other() {
-    let report = with(cluster(3), "/health/1/broken_links", json!([{ "node": "2" }]));
+    let report = with(cluster(3), "/health/1/broken_links", json!([{ "node": "2", "text": "refused" }]));
     assert_eq!(exits(&report, ["0", "1", "2"]), [4, 0, 0]);
 }
 
@@ -143,6 +143,20 @@ fn an_incomplete_view_allows_nothing() {
     for kind in ["incomplete", "no_ring", "gap", "overlap"] {
         let report = with(cluster(3), "/problems", json!([{ "kind": kind, "text": "" }]));
         assert_eq!(exits(&report, ["3", "--any", "7"]), [6; 3], "{kind}");
+    }
+}
+
+#[test]
+fn a_missing_list_of_faults_is_not_an_empty_one() {
+    let read = |node: &Value| {
+        let health = serde_json::from_value(json!({ "at_ms": 1, "nodes": [node] })).expect("a health report");
+        report::complete(health).map(drop).map_err(|failure| failure.text)
+    };
+    assert_eq!(read(&cluster(3)["health"][0]), Ok(()));
+    for field in ["failed_checks", "broken_links", "disk_findings"] {
+        let mut node = cluster(3)["health"][0].take();
+        node.as_object_mut().expect("an object").remove(field);
+        assert!(read(&node).is_err_and(|text| text.contains(field)), "{field}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! Decides which voters a group can rely on.
 
-use super::report::{Group, NodeHealth, Replica, Report};
+use super::report::{Group, Replica, Report};
+use scatter_status::NodeHealth;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An index of one report. Replicas are keyed by node and group.
@@ -30,8 +31,9 @@ impl<'a> Voters<'a> {
         }
         for node in &report.health {
             index.health.insert(&node.id, node);
-            index.broken_links.extend(node.broken_links.iter().map(|link| (node.id.as_str(), link.node.as_str())));
-            for check in &node.failed_checks {
+            let links = node.broken_links.iter().flatten();
+            index.broken_links.extend(links.map(|link| (node.id.as_str(), link.node.as_str())));
+            for check in node.failed_checks.iter().flatten() {
                 // The replicas in the majority report a divergence too.
                 let diverged = check.diverged.as_deref().filter(|_| check.result == "diverged");
                 for id in diverged.unwrap_or(std::slice::from_ref(&node.id)) {
@@ -91,7 +93,7 @@ impl<'a> Voters<'a> {
             (_, Some(NodeHealth { unready: Some(reason), .. })) => return Some(format!("is not ready ({reason})")),
             _ if self.stalled.contains(node) => "is stalled",
             (_, Some(health)) if health.disk_full == Some(true) => "has a full disk or a large backlog",
-            (_, Some(health)) if health.disk_findings.iter().any(|it| it.kind == "failing_disk") => {
+            (_, Some(health)) if health.disk_findings.iter().flatten().any(|it| it.kind == "failing_disk") => {
                 "has a failing disk"
             }
             _ => return None,

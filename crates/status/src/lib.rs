@@ -1,0 +1,52 @@
+//! The definitions of a node's `/v1/status` ([`Status`]) and of the admin server's `/v1/health` ([`Health`]).
+//!
+//! The servers write these types, and the admin server and `scatterctl` read them. [`schema`] derives the OpenAPI
+//! schemas, so the comment of a field is also its description for users.
+//!
+//! A reader may run an earlier or a later release than the writer. Therefore:
+//!
+//! - A value that some release omits is an `Option`, and `None` means "not reported". Do not give it a default that
+//!   claims health. `#[schemars(required)]` marks a value that this release never leaves null.
+//! - A missing list reads as empty, unless its absence must stop a reader.
+//! - Kinds, roles and reasons are strings, because a later release may add values.
+//! - An object that a reader passes on keeps the fields of later releases in [`Unknown`].
+//! - A released field keeps its name and type. It also stays null, or stays absent, when it has no value.
+
+mod check;
+mod findings;
+mod health;
+mod load;
+mod node;
+mod policy;
+mod replica;
+mod schema;
+
+pub use check::Check;
+pub use findings::{BrokenLink, Campaigns, DiskFinding, Leaderless, Lifetimes, SecurityProblem, ShortTimeouts, Stall};
+pub use health::{AuthFile, Clock, Health, NodeHealth, Waiting};
+pub use load::{Balancing, Blocked, CopyProgress, Degraded, Hot, HotName, HotSpot, Load, ReplicaLoad};
+pub use node::{Cluster, Disk, LastBackup, Node, RestorePoint, Status};
+pub use policy::{ActionDetail, Decision};
+pub use replica::{Configuration, Link, Links, Member, Pending, Range, Recovery, Replica};
+pub use schema::schema;
+
+use serde::de::{Deserialize as _, DeserializeOwned, Deserializer};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The fields of an object that this release does not know.
+pub type Unknown = BTreeMap<String, Value>;
+
+/// The values of settings, by keys such as `policy.min_size`.
+pub type Settings = BTreeMap<String, Value>;
+
+/// The maximum length of the lists `elections`, `leaderless` and `broken_forwarding`.
+pub const MAX_LISTED: u32 = 32;
+
+/// The maximum number of hot partitions, and of hot keys, for one group.
+pub const MAX_HOT: u32 = 5;
+
+/// Deserializes a malformed measurement as `None`, so that the rest of the status stays usable.
+fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned>(field: D) -> Result<Option<T>, D::Error> {
+    Ok(serde_json::from_value(Value::deserialize(field)?).ok())
+}
