@@ -13,7 +13,7 @@ mod leaders;
 mod stats;
 
 pub(crate) use confirmed::Confirmation;
-pub use hot_keys::{HotKeys, HotName, MAX_HOT};
+pub use hot_keys::{HotKeys, HotName};
 pub use leaders::{Leaders, Leadership};
 pub use stats::ReplicaStats;
 
