@@ -57,6 +57,7 @@ fn first_reason(hints: &[NodeHint], size: u64) -> Option<&'static str> {
         descriptor: &descriptor,
         load: GroupLoad::default(),
         session_permille: 0,
+        idempotency_records: 0,
         work_permille: 0,
         busy: None,
         replication: &Replication::default(),

@@ -144,6 +144,7 @@ impl Host for LocalHost<'_> {
             keys: replica.stats.keys.load(Ordering::Relaxed),
             bytes: replica.stats.bytes.load(Ordering::Relaxed),
             session_permille: replica.stats.session_permille.load(Ordering::Relaxed),
+            idempotency_records: replica.stats.idempotency_records.load(Ordering::Relaxed),
             busy: self.node.busy(group),
             replication: self.node.replication(group),
             lagging: self.node.lagging(group),

@@ -8,7 +8,7 @@ use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::effects::Reply;
-use scatter_core::group::find_split_point;
+use scatter_core::group::{find_split_point, non_negative};
 use scatter_core::input::Input;
 use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::policy::{
@@ -181,6 +181,7 @@ impl Host for SimulatedHost<'_> {
             keys: state.estimated_keys(),
             bytes: state.estimated_bytes(),
             session_permille: applier.machine(group)?.transactions().sessions().fill_permille(),
+            idempotency_records: non_negative(applier.machine(group)?.idempotency_records()),
             replication: node.replication(group),
             lagging: node.lagging(group),
             busy: node.busy(group),

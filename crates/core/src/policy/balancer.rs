@@ -4,6 +4,9 @@
 //! idle --a plan exists--> holding --for long enough--> moving --all pieces placed--> settling --> idle
 //! ```
 //!
+//! A needless move can be reversed, but a needless split makes batches smaller for as long as the load lasts. A split
+//! therefore waits until all moves of load show in the reports, and until its targets can take the new group.
+//!
 //! A plan lives only in memory. If the node crashes or a step fails, no cleanup is needed: the completed steps have
 //! left ordinary groups, and the next plan starts from those groups.
 
@@ -161,6 +164,10 @@ pub(super) struct Balancer {
     /// The time since which some other node in the plan has been moving or receiving load. That node's gossiped load is
     /// unreliable meanwhile.
     disturbed_since: Option<Instant>,
+    /// The first time at which the current imbalance had to wait for a move.
+    waiting_since: Option<Instant>,
+    /// The last time at which any node was known to move load. A report from before may not show the effect.
+    moved_at: Option<Instant>,
     /// The number of nodes that could take load in the last round.
     node_count: usize,
     settled_at: Instant,
@@ -208,6 +215,9 @@ impl Balancer {
             (self.held_since, self.urgent_since, self.streak) = (None, None, 0);
             self.changed_at = now;
         }
+        if nodes.hints().iter().any(|hint| hint.node != own.node && is_present(hint) && is_moving_load(hint)) {
+            self.moved_at = Some(now);
+        }
         if own.load_permille < BUSY_PERMILLE / 2 {
             self.changed_at = now;
         }
@@ -216,7 +226,7 @@ impl Balancer {
         if now.since(self.settled_at) > settings.merge_damping {
             self.streak = 0;
         }
-        let (plan, no_groups) = match groups {
+        let (mut plan, no_groups) = match groups {
             Ok(groups) => {
                 let weight = leadership_weight(nodes);
                 let estimates =
@@ -242,41 +252,59 @@ impl Balancer {
             Err(blocked) => (Plan::default(), Some(blocked)),
         };
         if plan.assignments.is_empty() {
-            (self.held_since, self.urgent_since, self.disturbed_since) = (None, None, None);
+            self.forget_imbalance();
             let blocked = || diagnose(round, no_groups, plan.indivisible, host);
             self.blocked = (own.load_permille >= BUSY_PERMILLE).then(blocked);
             return 0;
         }
         self.blocked = Some(Blocked::InProgress);
+        let is_disturbed = self.is_disturbed(round, &plan.assignments);
+        plan.assignments.retain(|Assignment { splits, action, .. }| {
+            let is_ready = |node| nodes.get(node).is_some_and(|to| is_ready_for(to, action, 0, settings));
+            !splits || targets(action).all(is_ready)
+        });
+        if is_disturbed || plan.assignments.is_empty() {
+            (self.held_since, self.urgent_since) = (None, None);
+            self.waiting_since.get_or_insert(now);
+            return 0;
+        }
         if !self.has_held(round, &plan.assignments) {
             return 0;
         }
-        (self.held_since, self.urgent_since, self.disturbed_since) = (None, None, None);
+        self.forget_imbalance();
         self.streak += u32::from(plan.assignments.iter().any(|assignment| assignment.splits));
         let open = |assignment| ActiveAssignment { assignment, running: None, due: now, led_at: now, retries: 0 };
         self.open = plan.assignments.into_iter().map(open).collect();
         self.open.len()
     }
 
-    /// Returns true if the imbalance has lasted long enough to act on (the damping time). The timer can restart if
-    /// another node involved in the plan is moving load, because such moves make the gossiped loads unreliable.
-    fn has_held(&mut self, round: &Round<'_>, assignments: &[Assignment]) -> bool {
+    fn forget_imbalance(&mut self) {
+        (self.held_since, self.urgent_since, self.disturbed_since, self.waiting_since) = (None, None, None, None);
+    }
+
+    /// Returns true if the plan must wait, because moves of load make the gossiped loads of its nodes unreliable.
+    fn is_disturbed(&mut self, round: &Round<'_>, assignments: &[Assignment]) -> bool {
         let Round { now, own, nodes, settings, .. } = *round;
-        let is_unsettled = |node: NodeId| {
-            let hint = nodes.get(node).filter(|hint| hint.node != own.node);
-            hint.is_some_and(|hint| hint.incoming > 0 || hint.usage.is_some_and(|usage| usage.unsettled))
-        };
-        let disturbed = assignments.iter().flat_map(involved).any(is_unsettled);
+        // The targets of a plan do not announce it, so a split waits for the plans of all nodes. These waits share one
+        // limit, or a series of unrelated plans could restart the damping time for ever.
+        let may_wait = self.waiting_since.is_none_or(|since| now.since(since) < settings.cool_down);
+        let moved_at = self.moved_at.filter(|_| may_wait);
+        let disturbed = assignments.iter().any(|assignment| {
+            let mut others = involved(assignment).filter(|node| *node != own.node).filter_map(|node| nodes.get(node));
+            let is_outdated = |hint: &NodeHint| assignment.splits && Some(hint.reported_at) <= moved_at;
+            others.any(|hint| hint.incoming > 0 || is_moving_load(hint) || is_outdated(hint))
+        });
         self.disturbed_since = disturbed.then(|| self.disturbed_since.unwrap_or(now));
-        if let Some(disturbed_for) = self.disturbed_since.map(|since| now.since(since)) {
+        self.disturbed_since.map(|since| now.since(since)).is_some_and(|disturbed_for| {
             let starts_together = self.held_since.is_some() && disturbed_for <= START_SKEW;
-            // Wait for the other nodes' moves to end. The wait is limited to `cool_down`, because in a large cluster
-            // some node is always moving load.
-            if !starts_together && disturbed_for < settings.cool_down {
-                (self.held_since, self.urgent_since) = (None, None);
-                return false;
-            }
-        }
+            // The wait is limited to `cool_down`, because in a large cluster some node is always moving load.
+            !starts_together && disturbed_for < settings.cool_down
+        })
+    }
+
+    /// Returns true if the imbalance has lasted long enough to act on (the damping time).
+    fn has_held(&mut self, round: &Round<'_>, assignments: &[Assignment]) -> bool {
+        let Round { now, settings, .. } = *round;
         let urgent = assignments.iter().any(|assignment| assignment.urgent);
         self.urgent_since = urgent.then(|| self.urgent_since.unwrap_or(now));
         let held_for = now.since(*self.held_since.get_or_insert(now));
@@ -331,7 +359,7 @@ impl Balancer {
                 !taken.contains(&node)
                     && (is_learner || nodes.get(node).is_some_and(|to| is_ready_for(to, action, state.bytes, settings)))
             };
-            if at.is_none() && !targets(action).all(is_ready) {
+            if !targets(action).all(is_ready) {
                 return may_wait;
             }
             let action = if at.is_some() { Action::Split { by: Measure::Operations } } else { action.clone() };
@@ -371,7 +399,7 @@ impl Balancer {
     fn finish(&mut self, now: Instant, settings: &Settings) {
         let settle = SETTLE.min(settings.cool_down);
         let factor = 1_u32.checked_shl(self.streak.saturating_sub(QUICK_PLANS)).unwrap_or(u32::MAX);
-        (self.settled_at, self.changed_at) = (now.after(settle), now);
+        (self.settled_at, self.changed_at, self.moved_at) = (now.after(settle), now, Some(now));
         self.plan_at = now.after(settle.saturating_mul(factor).min(settings.retry_limit));
     }
 }
@@ -379,6 +407,10 @@ impl Balancer {
 /// Returns true unless a node is dead or draining. A saturated node is often a suspect for a moment.
 fn is_present(hint: &NodeHint) -> bool {
     !hint.draining && !matches!(hint.health, Health::Dead { .. })
+}
+
+fn is_moving_load(hint: &NodeHint) -> bool {
+    hint.usage.is_some_and(|usage| usage.unsettled)
 }
 
 /// Returns the nodes that gain work through an action.

@@ -103,6 +103,8 @@ pub struct GroupFacts<'a> {
     pub load: GroupLoad,
     /// The group's [`Measure::Sessions`].
     pub session_permille: u64,
+    /// The number of idempotency records.
+    pub idempotency_records: u64,
     /// The group's share of the work on the leader's node, in thousandths.
     pub work_permille: u64,
     /// The activity that keeps the group from starting an operation, if any.

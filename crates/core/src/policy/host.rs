@@ -19,6 +19,8 @@ pub struct LedGroup {
     pub bytes: u64,
     /// The group's [`super::Measure::Sessions`].
     pub session_permille: u64,
+    /// The number of idempotency records.
+    pub idempotency_records: u64,
     /// The operation that the group is busy with, if any.
     pub busy: Option<Busy>,
     /// The state of the learners and of the membership change.

@@ -7,15 +7,18 @@
 //! | a group and its successor together are below both merge thresholds | merge | the result is below half of the split threshold |
 //! | a neighbour with the same members is above half of a split threshold and four times as loaded | move the boundary | both groups then have the same load |
 //!
+//! The request rate splits a group only if another node can take one of the halves. Otherwise the same nodes would do
+//! the same work in smaller batches.
+//!
 //! `spread.rs` evens out replicas, bytes and leaders.
 
 use super::agreement::kept_voters;
 use super::damping::{Condition, Damping};
 use super::facts::{GroupLoad, Measure, Neighbour, Side};
-use super::nodes::BUSY_PERMILLE;
-use super::placement::{may_align, weakens};
+use super::nodes::{BUSY_PERMILLE, NodeHint};
+use super::placement::{may_align, may_host, weakens};
 use super::roster::{Roster, Voter};
-use super::spread::{blocked_relief, migrate, spread_leaders};
+use super::spread::{WARM_PERMILLE, blocked_relief, migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation, leader_zone};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, KeyRange, Position};
@@ -34,6 +37,10 @@ const SPLIT_SESSION_PERMILLE: u64 = 250;
 
 /// Sessions split no group below this part of the ring. They are held in memory, so their number must stay bounded.
 const MAX_SESSION_GROUPS: u64 = 16;
+
+/// A group with more idempotency records than this splits at the threshold for its request rate, even if no node can
+/// take a half. At a higher rate, it could reach [`crate::group::Limits::max_retained_idempotency_records`].
+const SPLIT_IDEMPOTENCY_RECORDS: u64 = 1 << 19;
 
 /// Returns the load policy's proposals, most urgent first.
 pub(super) fn propose(
@@ -93,6 +100,28 @@ pub(super) fn is_filling(situation: &Situation<'_>) -> bool {
     group.session_permille > SPLIT_SESSION_PERMILLE && session_boundary(&group.descriptor.range).is_some()
 }
 
+/// Returns true if another node can take a half of the group: a spare node its replica, or a voter the leadership of a
+/// busy node. A node that is still receiving a replica cannot, because its load does not include that replica yet.
+fn has_taker(situation: &Situation<'_>, roster: &Roster<'_>) -> bool {
+    let Situation { own, nodes, .. } = *situation;
+    let has_room = |to: &NodeHint| to.takes_work() && to.incoming == 0 && to.load_permille <= WARM_PERMILLE;
+    let mut able = roster.voters.iter().filter(|voter| voter.may_lead()).filter_map(|voter| voter.hint);
+    own.load_permille >= BUSY_PERMILLE && able.any(has_room)
+        || nodes.hints().iter().any(|to| has_room(to) && may_host(situation, roster, to))
+}
+
+/// Returns the measure by which the group would split. The request rate counts only if such a split helps.
+fn split_measure(situation: &Situation<'_>, roster: &Roster<'_>) -> Measure {
+    let Situation { group, settings, .. } = *situation;
+    let is_hot = group.load.operations_per_second > settings.split_operations_per_second;
+    let helps = || {
+        settings.one_group_per_node()
+            || group.idempotency_records > SPLIT_IDEMPOTENCY_RECORDS
+            || has_taker(situation, roster)
+    };
+    if is_hot && helps() { permille(situation, group.load).1 } else { Measure::Bytes }
+}
+
 pub(super) fn split(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -101,7 +130,7 @@ pub(super) fn split(
 ) -> Option<Proposal> {
     let Situation { group, settings, now, .. } = *situation;
     let is_filling = is_filling(situation);
-    let by = if is_filling { Measure::Sessions } else { permille(situation, group.load).1 };
+    let by = if is_filling { Measure::Sessions } else { split_measure(situation, roster) };
     let (value, threshold) = match by {
         Measure::Operations => (group.load.operations_per_second, settings.split_operations_per_second),
         Measure::Bytes => (group.load.bytes, settings.split_bytes),

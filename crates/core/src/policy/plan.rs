@@ -44,9 +44,13 @@ const MIN_PAIR_SHARE: f64 = 0.33;
 /// groups.
 const MIN_PIECE: f64 = 0.05;
 
-/// A group is split to share its leadership only with a voter that has at most this percentage of the leader's load.
-/// The split multiplies the entries that every voter logs and applies, which would use up a smaller headroom.
+/// A group is split only for a node that has at most this percentage of the relieved node's load, or that takes a
+/// replica and has [less work](MAX_TARGET_WORK). The split multiplies the entries that every voter logs and applies,
+/// which would use up a smaller headroom.
 const MAX_SHARING_LOAD_PERCENT: u64 = 60;
+
+/// A node has clearly less work than another if it has at most this fraction of the other's work per core.
+const MAX_TARGET_WORK: f64 = 0.75;
 
 /// The maximum number of member sets (sets of nodes that host a group together) to which one plan moves load.
 const MAX_TARGET_SETS: usize = 4;
@@ -136,6 +140,11 @@ impl Route<'_> {
     /// Returns the fraction of the group's work that must move to even out the load of the nodes in `pairs`.
     fn wanted(&self) -> f64 {
         self.excess.min(self.headroom) / self.cost
+    }
+
+    /// Returns true if every target has clearly less work than the node that it relieves.
+    fn evens_out_work(&self) -> bool {
+        self.pairs.iter().all(|(from, to)| work_per_core([*to]) <= MAX_TARGET_WORK * work_per_core([*from]))
     }
 
     /// Returns true if the whole group can move without reversing the imbalance.
@@ -267,15 +276,32 @@ impl<'a> Planner<'a> {
                 piece
             };
             quotas.spend(route, piece.1 * route.cost);
-            plan.assignments.push(assignment(kind, group, route, piece.0));
+            let mut planned = assignment(kind, group, route, piece.0);
+            planned.urgent &= !planned.splits || self.may_split_at_once(kind, route);
+            plan.assignments.push(planned);
         }
+    }
+
+    /// Returns true if a split may be urgent.
+    ///
+    /// A split that only spreads leadership may not, because it permanently makes write batches smaller, and follower
+    /// reads may relieve the leader without it. Any other split needs an excess of work, and not only of load, because
+    /// a node is slower for a while after it has received a replica.
+    fn may_split_at_once(&self, kind: Kind, route: &Route<'_>) -> bool {
+        let limit = OVERLOAD_FACTOR * work_per_core(self.nodes.values());
+        let has_excess = route.pairs.iter().any(|(from, _)| work_per_core([*from]) > limit);
+        kind == Kind::Replicas && has_excess && route.evens_out_work()
     }
 
     fn may_split(&self, kind: Kind, group: &Movable, route: &Route<'_>) -> bool {
         let Settings { switches, max_replicas_per_node, .. } = *self.settings;
         let has_capacity = group.voters.iter().all(|node| self.nodes[node].hint.replicas < max_replicas_per_node);
-        let may_share = switches.share && route.pairs.iter().all(|(from, to)| is_worth_sharing(from.hint, to.hint));
-        switches.split && (kind == Kind::Replicas || may_share) && has_capacity
+        let has_headroom = route.pairs.iter().all(|(from, to)| is_worth_sharing(from.hint, to.hint));
+        let helps = match kind {
+            Kind::Replicas => has_headroom || route.evens_out_work(),
+            Kind::Leadership => has_headroom && switches.share,
+        };
+        switches.split && helps && has_capacity
     }
 
     fn route(&self, kind: Kind, group: &Movable, quotas: &Quotas, min_piece: f64) -> Option<Route<'a>> {
@@ -372,6 +398,14 @@ fn rank(estimate: &Estimate<'_>) -> (u64, NodeId) {
     ((estimate.fill() * 10.0) as u64, estimate.hint.node)
 }
 
+/// Returns the placed work of `nodes` for each core that they have.
+fn work_per_core<'a, 'b: 'a>(nodes: impl IntoIterator<Item = &'a Estimate<'b>>) -> f64 {
+    let (work, millicores) = nodes
+        .into_iter()
+        .fold((0.0, 0.0), |sum, node| (sum.0 + node.placed_work, sum.1 + f64::from(node.usage.cpu_millicores.max(1))));
+    1000.0 * work / millicores
+}
+
 /// Returns the utilization at which `nodes` would run if their work were spread evenly.
 fn level<'a>(nodes: impl Iterator<Item = &'a Estimate<'a>>, work: impl Fn(&Estimate<'a>) -> f64) -> f64 {
     let (work, capacity) = nodes.fold((0.0, 0.0), |sum, node| (sum.0 + work(node), sum.1 + node.capacity));
@@ -429,8 +463,5 @@ fn assignment(kind: Kind, group: &Movable, route: &Route<'_>, range: KeyRange) -
             (Action::TransferLeader { to: to.node }, reason)
         }
     };
-    // A split that only spreads leadership is never urgent, for two reasons. The split permanently makes write batches
-    // smaller, and follower reads may relieve the leader without it.
-    let urgent = route.urgent && !(splits && kind == Kind::Leadership);
-    Assignment { range, voters: group.voters.clone(), action, reason, splits, urgent }
+    Assignment { range, voters: group.voters.clone(), action, reason, splits, urgent: route.urgent }
 }

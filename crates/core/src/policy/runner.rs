@@ -344,6 +344,7 @@ impl Runner {
             work_permille: self.meter.replica_work(state.descriptor.group).saturating_mul(1000)
                 / self.meter.work().max(1),
             session_permille: state.session_permille,
+            idempotency_records: state.idempotency_records,
             busy: state.busy,
             replication: &state.replication,
             lagging: &state.lagging,

@@ -92,7 +92,7 @@ pub struct Settings {
     pub candidates: usize,
     /// The size in bytes above which a group is split.
     pub split_bytes: u64,
-    /// The request rate above which a group is split.
+    /// The request rate above which a group is split, if another node can take a half.
     pub split_operations_per_second: u64,
     /// The combined size below which two neighbours may merge. At most half of `split_bytes`.
     pub merge_bytes: u64,

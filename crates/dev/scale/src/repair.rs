@@ -296,6 +296,7 @@ impl Cluster {
         let of = &self.groups[group];
         let facts = GroupFacts {
             session_permille: 0,
+            idempotency_records: 0,
             descriptor: &of.descriptor,
             load,
             work_permille: 0,

@@ -5,6 +5,7 @@
 
 mod cases;
 mod leader_zone;
+mod splits;
 
 use super::fixture::{descriptor, hint, member};
 use super::proximity::round_trip;
@@ -29,6 +30,8 @@ const FOLLOWER_WRITE: f64 = 10.0;
 const LEADER_WRITE: f64 = 12.0;
 const READ: f64 = 5.0;
 
+const COLD_SLOWNESS: f64 = 2.5;
+
 /// The maximum age of a node's gossiped view of the other nodes, counted in calls to `Runner::poll`.
 const HINT_AGE: usize = 5;
 
@@ -42,6 +45,10 @@ struct Node {
     is_old_release: bool,
     /// True if the node still reports the work of a time with a third of the load.
     lags: bool,
+    /// The time until which the node is slower, because it has received a replica.
+    cold_until: Instant,
+    /// True if the node's reports do not reach the other nodes.
+    is_muted: bool,
     health: Health,
     load: f64,
     totals: BTreeMap<GroupId, [f64; 3]>,
@@ -66,6 +73,10 @@ struct Cluster {
     leader_write: f64,
     /// Models batching: a lightly loaded node forms smaller batches, so each request causes more load.
     load_exponent: f64,
+    /// The shortest and the longest time of a copy, in seconds.
+    copy_seconds: (u64, u64),
+    /// How long a new member's cold store multiplies the cost of its requests by [`COLD_SLOWNESS`].
+    warm_up: Duration,
     /// The maximum request rate of the clients.
     demand: f64,
     rate: f64,
@@ -112,6 +123,7 @@ impl Host for View<'_> {
             replication: Replication::default(),
             lagging: Vec::new(),
             session_permille: 0,
+            idempotency_records: 0,
             neighbour_loads: [Some(self.loads[before]), Some(self.loads[after])],
         })
     }
@@ -151,6 +163,8 @@ impl Cluster {
             writes: 1.0,
             leader_write: LEADER_WRITE,
             load_exponent: 0.7,
+            copy_seconds: (1, 4),
+            warm_up: Duration::ZERO,
             demand: f64::MAX,
             rate: 0.0,
             settings: Settings::default(),
@@ -181,6 +195,8 @@ impl Cluster {
                 round_trips: Vec::new(),
                 is_old_release: false,
                 lags: false,
+                cold_until: Instant(0),
+                is_muted: false,
                 health: Health::Alive,
                 load: 0.0,
                 totals: BTreeMap::new(),
@@ -217,7 +233,8 @@ impl Cluster {
             let [writes, reads, _] = self.traffic(group, id);
             writes * if group.leader == id { self.leader_write } else { FOLLOWER_WRITE } + reads * READ
         });
-        micros.sum::<f64>() * self.nodes[&id].slowness / (f64::from(self.nodes[&id].millicores) * 1000.0)
+        let cold = if self.now < self.nodes[&id].cold_until { COLD_SLOWNESS } else { 1.0 };
+        micros.sum::<f64>() * cold * self.nodes[&id].slowness / (f64::from(self.nodes[&id].millicores) * 1000.0)
     }
 
     /// Returns the throughput as a fraction of the throughput under perfectly even load.
@@ -257,6 +274,9 @@ impl Cluster {
                 Some((_, Command::ChangeMembers { add, .. })) => add.iter().any(|(node, _)| *node == id),
                 _ => false,
             };
+            if node.is_muted {
+                continue;
+            }
             node.hints.push_front(NodeHint {
                 settings: Some(node.runner.settings.shared()),
                 leader_zone: Some(node.runner.settings.zone_choice(&node.zone)),
@@ -292,7 +312,8 @@ impl Cluster {
             let Some(command) = decision.command else { continue };
             let copies = matches!(command, Command::ChangeMembers { .. } | Command::Merge);
             let takes = if copies {
-                self.rng.duration_between(Duration::from_secs(1), Duration::from_secs(4))
+                let (min, max) = self.copy_seconds;
+                self.rng.duration_between(Duration::from_secs(min), Duration::from_secs(max))
             } else {
                 Duration::ZERO
             };
@@ -314,6 +335,9 @@ impl Cluster {
                 assert!(add.iter().all(|(node, _)| group.members.insert(*node)));
                 assert_eq!(group.members.len(), 3);
                 group.learners.clear();
+                for (node, _) in &add {
+                    self.nodes.get_mut(node).unwrap().cold_until = self.now.after(self.warm_up);
+                }
                 if remove.contains(&leader) {
                     group.leader = *group.members.iter().nth(self.rng.next() as usize % 3).unwrap();
                 }

@@ -230,7 +230,7 @@ fn where_nodes_serve_one_group_idle_nodes_join_and_full_groups_split() {
 
 #[test]
 fn hot_group_splits_by_exceeded_measure() {
-    let mut fixture = Fixture::new(3);
+    let mut fixture = Fixture::new(4);
     fixture.load.operations_per_second = 20_001;
     assert_eq!(fixture.first(1), Some((Action::Split { by: Measure::Operations }, "hot")));
     fixture.load.bytes = 40 << 30;
@@ -243,8 +243,28 @@ fn hot_group_splits_by_exceeded_measure() {
 }
 
 #[test]
+fn the_request_rate_splits_a_group_only_if_a_node_can_take_a_half() {
+    let splits_by = |nodes, change: fn(&mut Fixture)| {
+        let mut fixture = Fixture::new(nodes).only(|on| on.split = true);
+        fixture.load.operations_per_second = 50_000;
+        change(&mut fixture);
+        fixture.first(1).map(|(action, _)| action)
+    };
+    let by_rate = Some(Action::Split { by: Measure::Operations });
+    assert_eq!(splits_by(3, |_| ()), None);
+    assert_eq!(splits_by(3, |it| it.node(1).load_permille = 900), by_rate, "a voter can lead a half");
+    assert_eq!(splits_by(4, |_| ()), by_rate, "a spare node can host a half");
+    assert_eq!(splits_by(4, |it| it.nodes.iter_mut().for_each(|node| node.load_permille = 900)), None);
+    assert_eq!(splits_by(4, |it| it.node(4).incoming = 1), None);
+    assert_eq!(splits_by(4, |it| it.node(4).free_disk_bytes = 1), None);
+    assert_eq!(splits_by(4, |it| it.kill(4)), None);
+    assert_eq!(splits_by(3, |it| it.idempotency_records = 1_000_000), by_rate, "the group could fill with records");
+    assert_eq!(splits_by(3, |it| it.load.bytes = 5 << 30), Some(Action::Split { by: Measure::Bytes }));
+}
+
+#[test]
 fn condition_must_hold_for_damping_period() {
-    let mut fixture = Fixture::new(3);
+    let mut fixture = Fixture::new(4);
     fixture.load.operations_per_second = 30_000;
     assert_eq!(fixture.decide_at(at(0), 1), []);
     assert_eq!(fixture.decide_at(at(29), 1), []);

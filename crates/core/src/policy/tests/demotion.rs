@@ -127,6 +127,7 @@ impl Host for Fixture {
             keys,
             bytes,
             session_permille,
+            idempotency_records: 0,
             busy,
             replication,
             lagging: Vec::new(),

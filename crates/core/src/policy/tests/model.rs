@@ -216,6 +216,7 @@ impl Model {
             replication: &Replication::default(),
             lagging: &[],
             session_permille: 0,
+            idempotency_records: 0,
             descriptor: &descriptor(group.id, members(index)),
             load: group.load,
             work_permille: 0,

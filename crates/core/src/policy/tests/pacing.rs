@@ -46,6 +46,7 @@ impl Host for View<'_> {
             keys: 16,
             bytes: self.bytes,
             session_permille,
+            idempotency_records: 0,
             busy,
             replication,
             lagging: Vec::new(),
