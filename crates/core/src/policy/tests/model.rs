@@ -115,7 +115,7 @@ impl Model {
         self.ring.iter().filter(|group| group.leader == node).count() as u32
     }
 
-    fn hints(&self) -> Vec<NodeHint> {
+    pub(super) fn hints(&self) -> Vec<NodeHint> {
         let hint_of = |(id, node): (&NodeId, &Node)| {
             let comes = |group: &&Group| match &group.running {
                 Some((_, Action::ChangeMembers { add, .. })) => add.iter().any(|(node, _)| node == id),

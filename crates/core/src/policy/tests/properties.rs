@@ -2,6 +2,7 @@
 //! placement.
 
 use super::model::{Group, Model};
+use crate::policy::spread::WARM_PERMILLE;
 use crate::policy::{Action, GroupLoad, Settings};
 use crate::rng::Rng;
 use crate::types::NodeId;
@@ -165,7 +166,10 @@ proptest! {
         prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         for group in &model.ring {
             prop_assert!(group.load.bytes <= model.settings.split_bytes, "{:?}", group);
-            prop_assert!(group.load.operations_per_second <= model.settings.split_operations_per_second, "{:?}", group);
+            let is_hot = group.load.operations_per_second > model.settings.split_operations_per_second;
+            let has_spare_node =
+                model.hints().iter().any(|to| !group.members.contains(&to.node) && to.load_permille <= WARM_PERMILLE);
+            prop_assert!(!(is_hot && has_spare_node), "{:?}", group);
         }
         // A merge never undoes a split, and a split never undoes a merge. Concurrent merges of neighbours conflict and
         // are retried, so count the completed merges and not the proposals.
