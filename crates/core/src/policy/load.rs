@@ -32,9 +32,6 @@ const UNEQUAL_RATIO: u64 = 4;
 /// the balancer's splits.
 const MINOR_WORK_PERMILLE: u64 = 25;
 
-/// The factor on the merge threshold for the request rate, for neighbours that cannot spread over more nodes.
-const CONFINED_MERGE_FACTOR: u64 = 50;
-
 /// The use of the limits on sessions above which a group splits. One user is refused at twice this value.
 const SPLIT_SESSION_PERMILLE: u64 = 250;
 
@@ -166,20 +163,6 @@ fn keeps_tolerance(situation: &Situation<'_>, roster: &Roster<'_>, source: &Neig
     roster.size() >= wanted && !weakens(situation.settings, &theirs, &roster.staying(&[]))
 }
 
-/// Returns the combined request rate below which the group merges with `successor`.
-///
-/// Two groups on the only nodes of a cluster differ from one group only by their leaders and their smaller batches.
-/// They merge at a higher rate if one leader for both would not be busy, so that no rule splits them again.
-fn merge_rate(situation: &Situation<'_>, roster: &Roster<'_>, successor: &Neighbour<'_>) -> u64 {
-    let Situation { nodes, settings, .. } = *situation;
-    let is_light_voter = |hint: &NodeHint| roster.has(hint.node) && hint.load_permille < BUSY_PERMILLE / 2;
-    let is_confined = successor.voters().eq(roster.voters.iter().map(Voter::node))
-        && nodes.hints().iter().filter(|hint| hint.usable()).all(is_light_voter);
-    let rate = settings.merge_operations_per_second;
-    let raised = rate.saturating_mul(CONFINED_MERGE_FACTOR).min(settings.split_operations_per_second / 2);
-    if is_confined { raised } else { rate }
-}
-
 /// Proposes a merge with the successor if the two groups together are below the merge thresholds. The merged group
 /// keeps this group's members.
 fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
@@ -204,9 +187,9 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
         && is_light
         && group.session_permille < SPLIT_SESSION_PERMILLE / 4
         && bytes.is_some_and(|bytes| bytes < settings.merge_bytes)
+        && operations.is_some_and(|operations| operations < settings.merge_operations_per_second)
         && successor.is_some_and(|successor| {
-            operations.is_some_and(|operations| operations < merge_rate(situation, roster, successor))
-                && successor.has_live_majority(nodes)
+            successor.has_live_majority(nodes)
                 && keeps_tolerance(situation, roster, successor)
                 && may_align(situation, roster, successor)
         });

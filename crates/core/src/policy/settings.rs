@@ -97,7 +97,6 @@ pub struct Settings {
     /// The combined size below which two neighbours may merge. At most half of `split_bytes`.
     pub merge_bytes: u64,
     /// The combined request rate below which two neighbours may merge. At most half of `split_operations_per_second`.
-    /// A higher rate applies to neighbours that cannot spread over more nodes.
     pub merge_operations_per_second: u64,
     /// The minimum load difference between two nodes for moving load, in thousandths.
     pub load_gap_permille: u32,

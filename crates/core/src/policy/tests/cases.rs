@@ -293,23 +293,6 @@ fn cold_neighbours_merge_and_others_do_not() {
 }
 
 #[test]
-fn neighbours_on_the_only_nodes_merge_at_a_higher_rate() {
-    let merges = |nodes, change: fn(&mut Fixture)| {
-        let mut fixture = Fixture::new(nodes).only(|on| on.merge = true);
-        fixture.load = GroupLoad { keys: 10, bytes: 1 << 20, operations_per_second: 4000 };
-        fixture.successor.2 = fixture.load;
-        change(&mut fixture);
-        fixture.first(1).is_some()
-    };
-    assert!(merges(3, |_| ()));
-    assert!(!merges(4, |_| ()), "one of the groups can move");
-    assert!(!merges(3, |it| (it.node(2).load_permille, it.node(2).operations_per_second) = (350, 100_000)));
-    assert!(!merges(3, |it| it.load.bytes = 1 << 30));
-    assert!(!merges(3, |it| it.settings.split_operations_per_second = 16_000));
-    assert!(!merges(3, |it| it.settings.merge_operations_per_second = 0));
-}
-
-#[test]
 fn dead_member_blocks_merge() {
     let mut fixture = Fixture::new(4);
     fixture.members = (1..=3).map(member).collect();

@@ -41,20 +41,6 @@ fn groups_do_not_split_again_during_copies_that_outlast_the_cool_down() {
     }
 }
 
-#[test]
-fn three_nodes_return_to_one_group_under_light_load_without_flapping() {
-    for (demand, groups) in [(1200.0, 1), (2500.0, 3)] {
-        let mut cluster = Cluster::new(1);
-        (cluster.leader_write, cluster.load_exponent) = (30.0, 1.0);
-        cluster.run(60);
-        assert_eq!(cluster.groups.len(), 3);
-        cluster.demand = demand;
-        cluster.run(2400);
-        assert_eq!(cluster.groups.len(), groups, "{}", cluster.describe());
-        cluster.assert_calm();
-    }
-}
-
 /// Returns six saturated nodes with two groups, whose leaders have settled.
 fn two_groups(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
