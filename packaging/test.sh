@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Tests the Debian package on three machines (systemd-nspawn containers) in an isolated network. The machines install
-# the package, form a cluster and are upgraded in turn, with a read after each upgrade. One machine then takes backups
-# and removes the package. The first machine generates the certificates and tokens for all three. The last step upgrades
-# the last release's package, installed without security.
+# the package, form a cluster and are upgraded in turn, with a read after each upgrade. Two machines then run several
+# nodes. One machine takes backups and removes the package. The first machine generates the certificates and tokens for
+# all three. The last step upgrades the last release's package, installed without security.
 #
 #   packaging/test.sh            builds the release package first
 #   packaging/test.sh --debug    uses the debug build
@@ -23,6 +23,7 @@ declare -A nspawn_pid=() init_pid=()
 # Each machine needs its own cgroup, or the machines would kill each other's processes. The host's systemd creates the
 # cgroups if it is running. Otherwise this script does.
 cgroups=()
+boots=0
 registered=(--register=no)
 [ -d /run/systemd/system ] || registered+=(--keep-unit)
 network=
@@ -150,25 +151,39 @@ start_in() {
 }
 
 start_machine() {
-    local i=$1 disk=$work/machine-$1 name=scatter-test-$$-$1
+    local i=$1 disk=$work/machine-$1
     mkdir -p "$disk"
     tar -C "$disk" -xf "$base" --exclude='./dev/*'
     cp "$before" "$disk/root/before.deb"
     cp "$after" "$disk/root/after.deb"
     cp "$work/released.deb" "$disk/root"
-    make_cgroups "$name"
-    start_in "$name" systemd-nspawn --quiet "${registered[@]}" --machine="$name" --directory="$disk" --boot \
-        --network-namespace-path="/proc/$network/ns/net" --console=read-only </dev/null >"$work/console-$i" 2>&1 &
+    boot "$i"
+}
+
+boot() {
+    local i=$1 disk=$work/machine-$1 name=scatter-test-$$-$1
+    # Each boot gets new cgroups, because a used one may not accept processes.
+    make_cgroups "$name-$((++boots))"
+    start_in "$name-$boots" systemd-nspawn --quiet "${registered[@]}" --machine="$name" --directory="$disk" \
+        --boot --network-namespace-path="/proc/$network/ns/net" --console=read-only \
+        </dev/null >"$work/console-$i" 2>&1 &
     nspawn_pid[$i]=$!
 }
 
-# configure MACHINE: writes node.toml as an operator would.
+reboot_machine() {
+    kill -TERM "${nspawn_pid[$1]}"
+    wait "${nspawn_pid[$1]}" || true
+    boot "$1"
+    until_true "machine $1 has started again" is_up "$1"
+}
+
+# configure MACHINE: writes node.toml as an operator would. All machines share a zone, so only hosts separate voters.
 configure() {
     local i=$1
     on "$i" sh -c "cat >/etc/scatter/node.toml" <<TOML
 [node]
 data_dir = "/var/lib/scatter"
-zone = "$i"
+zone = "a"
 [peer]
 listen = "127.0.0.$i:7000"
 [http]
@@ -244,6 +259,9 @@ upgrade_keeps_security_off() {
         || fail "machine 3 runs the old program"
     until_true "the key is read without TLS and token" on 3 sh -c 'scatterctl get greeting >/dev/null'
     on 3 test ! -e /etc/scatter/node.env || fail "an upgrade turns security on"
+    set_nodes 3 2
+    on 3 env SCATTER_GATEWAY=http://127.0.0.3:7101 scatterctl get greeting >/dev/null \
+        || fail "an additional node did not join the upgraded cluster"
 }
 
 nothing_runs_without_settings() {
@@ -329,6 +347,112 @@ enable_consul() {
     [ "$(on 2 scatterctl get consul/colour)" = blue ] || fail "the write through the Consul port is missing"
 }
 
+set_nodes() { on "$1" scatter-nodes "${@:2}" >"$work/nodes" 2>&1 || fail "$(cat "$work/nodes")"; }
+pid_of() { on "$1" systemctl show --property MainPID --value "$2"; }
+# node_at PEER FIELD: prints a column of `scatterctl nodes`.
+node_at() { on 1 scatterctl nodes | awk -v peer="$1" -v field="$2" '$4 == peer { print $field }'; }
+has_state() { [ "$(node_at "$1" 2)" = "$2" ]; }
+drain() { on 1 scatterctl drain "$(node_at "$1" 1)" --until-restart --wait --yes >/dev/null; }
+voters() { on 1 scatterctl nodes | awk '/:(leader|follower)/ { print $4 }' | sort | paste -s -d ' '; }
+
+# refuses MACHINE MESSAGE COMMAND...: the command must fail with the message, and leave the number of nodes unchanged.
+refuses() {
+    local i=$1 message=$2 count
+    shift 2
+    count=$(on "$i" cat /etc/scatter/node-count 2>&1) || true
+    if on "$i" "$@" >"$work/refusal" 2>&1; then fail "machine $i accepted: $*"; fi
+    grep -q -- "$message" "$work/refusal" || fail "$* did not report '$message': $(cat "$work/refusal")"
+    [ "$(on "$i" cat /etc/scatter/node-count 2>&1)" = "$count" ] || fail "$* changed the number of nodes"
+}
+
+# has_settings MACHINE UNIT SETTING...: the unit's process must have been started with these settings.
+has_settings() {
+    local i=$1 unit=$2 setting
+    on "$i" cat "/proc/$(pid_of "$i" "$unit")/cmdline" | tr '\0' '\n' >"$work/flags"
+    for setting in "${@:3}"; do
+        grep -q -x -F "$setting" "$work/flags" || fail "$unit lacks $setting: $(cat "$work/flags")"
+    done
+}
+
+bad_node_counts_are_refused() {
+    local count
+    for count in 0 33 two "2 3"; do refuses 2 'from 1 to 32' scatter-nodes "$count"; done
+    on 2 sh -c "echo SCATTER_NODE__MEMORY_BYTES=$((1536 << 20)) >>/etc/scatter/node.env"
+    refuses 2 '512 MiB each' scatter-nodes 4
+    on 2 sh -c 'echo SCATTER_CONSUL__LISTEN=127.0.0.2:7002 >>/etc/scatter/node.env'
+    refuses 2 'port 7002' scatter-nodes 3
+    on 2 sed -i s/:7002/:8500/ /etc/scatter/node.env
+    on 2 ln -s scatter/store /var/lib/scatter-2
+    refuses 2 overlaps scatter-nodes 2
+    on 2 rm /var/lib/scatter-2
+    on 2 mount -t tmpfs tmpfs /mnt
+    on 2 sh -c 'echo SCATTER_NODE__DATA_DIR=/mnt >>/etc/scatter/node.env'
+    refuses 2 'not be on the volume' scatter-nodes 2
+    on 2 sed -i /DATA_DIR/d /etc/scatter/node.env
+}
+
+# Follows docs/how-to/debian.md. Machine 1 keeps one node.
+add_nodes() {
+    local pid share=node.memory_bytes=$((512 << 20))
+    on 2 mkdir /etc/systemd/system/scatter-node.service.d
+    printf '[Service]\nEnvironment=SCATTER_PEER__ADVERTISE=127.0.0.2:7000\n' \
+        | on 2 sh -c 'cat >/etc/systemd/system/scatter-node.service.d/override.conf'
+    on 2 systemctl daemon-reload
+    set_nodes 2 3
+    set_nodes 3 2
+    has_settings 2 scatter-node "$share" "node.cpu_millicores=$((($(on 2 nproc) * 1000 + 2) / 3))"
+    has_settings 2 scatter-node@3 "$share" cluster.founders= node.data_dir=/var/lib/scatter-3 \
+        peer.advertise=127.0.0.2:7002 http.listen=127.0.0.2:7102 consul.listen=127.0.0.2:8502
+    pid=$(pid_of 3 scatter-node)
+    set_nodes 3 2
+    [ "$(pid_of 3 scatter-node)" = "$pid" ] || fail "an unchanged number of nodes caused a restart"
+    on 3 systemd-analyze verify --man=no scatter-node@2.service || fail "the unit of additional nodes is invalid"
+    on 3 systemctl reload scatter-node
+    [[ $(on 3 systemctl show --property ExecReload scatter-node@2) != *'pid=0 '* ]] \
+        || fail "a reload did not reach the additional node"
+}
+
+# Only the second node of machine 3 can replace the first without putting two voters on one host.
+voters_stay_on_different_hosts() {
+    local peer
+    for peer in 127.0.0.2:700{0,1,2} 127.0.0.3:700{0,1}; do
+        until_true "the admin server lists $peer" has_state "$peer" alive
+        [ "$(node_at "$peer" 6)" = "$(on "${peer:8:1}" uname -n)" ] || fail "$peer does not name its host"
+    done
+    drain 127.0.0.3:7000
+    [[ $(voters) == "127.0.0.1:7000 127.0.0.2:700"?" 127.0.0.3:7001" ]] || fail "the voters are $(voters)"
+}
+
+nodes_survive_upgrade_and_reboot() {
+    local unit stopped started
+    on 3 apt-get install -q -y --reinstall /root/after.deb >"$work/upgrade" 2>&1 || fail "$(cat "$work/upgrade")"
+    for unit in scatter-node{,@2}; do
+        on 3 sh -c "[ /usr/bin/scatter-node -ef /proc/$(pid_of 3 "$unit")/exe ]" || fail "$unit runs the old program"
+    done
+    started=$(on 3 systemctl show --property ActiveEnterTimestampMonotonic --value scatter-node)
+    stopped=$(on 3 systemctl show --property ActiveExitTimestampMonotonic --value scatter-node@2)
+    [ "$stopped" -gt "$started" ] || fail "the upgrade stopped two nodes at once"
+    reboot_machine 3
+    for unit in scatter-node{,@2}; do is_active 3 "$unit" || fail "$unit does not run after a reboot"; done
+    until_true "the ring is healthy after the reboot" is_healthy
+}
+
+remove_nodes() {
+    until_true "the admin server lists the additional node" has_state 127.0.0.3:7001 alive
+    refuses 3 "scatterctl drain $(node_at 127.0.0.3:7001 1)" scatter-nodes 1
+    refuses 3 'cannot check' env SCATTER_ADMIN=http://127.0.0.1:1 scatter-nodes 1
+    drain 127.0.0.3:7001
+    set_nodes 3 1
+    if is_active 3 scatter-node@2; then fail "a removed node still runs"; fi
+    on 3 test -d /var/lib/scatter-2/store || fail "the data of a removed node is gone"
+    [ -z "$(on 3 systemctl show --property DropInPaths --value scatter-node)" ] || fail "a single node has drop-ins"
+    if on 3 systemctl start scatter-node@2 2>/dev/null; then fail "a removed node can start"; fi
+    # The node returns, so that the package's removal meets several nodes.
+    set_nodes 3 2
+    until_true "the node is back" has_state 127.0.0.3:7001 alive
+    reads 3
+}
+
 backups() { on 3 find /var/backups/scatter -name 'chain-*' -prune -o -name manifest.json -print; }
 has_backup() { [ -n "$(backups)" ]; }
 
@@ -406,12 +530,15 @@ backups_outlive_the_package() {
 
 remove_and_purge() {
     on 3 apt-get remove -q -y scatter >/dev/null 2>&1
-    if is_active 3 scatter-node; then fail "the node still runs after the package was removed"; fi
+    if is_active 3 'scatter-node*'; then fail "a node still runs after the package was removed"; fi
+    on 3 test -d /var/lib/scatter-2/store || fail "removal deleted the data of an additional node"
     on 3 sh -c '[ ! -e /usr/bin/scatter-node ] && [ -d /var/lib/scatter/store ] && [ -f /etc/scatter/node.toml ]' \
         || fail "removal must delete the programs and keep the data and settings"
     reads 1
     on 3 apt-get purge -q -y scatter >/dev/null 2>&1
     on 3 sh -c '[ ! -e /var/lib/scatter ] && [ ! -e /etc/scatter ]' || fail "purging leaves something behind"
+    [ -z "$(on 3 find /var/lib /etc/systemd/system -maxdepth 2 -name 'scatter-2' -o -name 'scatter-node*')" ] \
+        || fail "purging leaves files of the nodes behind"
     reads 1
 }
 
@@ -435,6 +562,13 @@ reload_keeps_the_process
 say "upgraded each machine to $(version_on 1); the key is still readable"
 enable_consul
 say "one setting opened the Consul port"
+bad_node_counts_are_refused
+add_nodes
+voters_stay_on_different_hosts
+say "one command added nodes to a machine; the voters stayed on different machines"
+nodes_survive_upgrade_and_reboot
+remove_nodes
+say "the nodes survived an upgrade and a reboot; only a drained node could be removed"
 scheduled_backups
 say "the timer took backups and deleted the older ones"
 continuous_backup

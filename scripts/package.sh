@@ -19,6 +19,13 @@ write_sample() {
         "crates/$1/scatter-$1.sample.toml" >"$extras/etc/$1.sample.toml"
 }
 
+# Derives the unit of a host's additional nodes from that of the first node, so that both have the same sandbox.
+write_node_template() {
+    sed -e 's/^Description=.*/& %i\nReloadPropagatedFrom=scatter-node.service/' \
+        -e 's|^ExecStart=.*|ExecStart=/usr/lib/scatter/share-host %n|' \
+        packaging/debian/scatter.scatter-node.service >"$extras/scatter-node@.service"
+}
+
 # Generates the sample settings, manual pages, shell completions and the manual.
 write_extras() {
     local name program
@@ -43,6 +50,7 @@ write_extras() {
 cargo_deb=$(scripts/tools.sh dpkg-shlibdeps mdbook cargo-deb | tail -n 1)
 scripts/dist.sh "$@" >&2
 write_extras
+write_node_template
 IFS=' ()' read -r _ version commit < <(dist/scatterctl --version)
 sed "s/@COMMIT@/$commit/" packaging/description.txt >"$extras/description.txt"
 options=(--package scatter-node --no-build --no-strip --output "$PWD/dist/"
