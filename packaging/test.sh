@@ -154,6 +154,7 @@ start_machine() {
     local i=$1 disk=$work/machine-$1
     mkdir -p "$disk"
     tar -C "$disk" -xf "$base" --exclude='./dev/*'
+    echo "host-$i" >"$disk/etc/hostname"
     cp "$before" "$disk/root/before.deb"
     cp "$after" "$disk/root/after.deb"
     cp "$work/released.deb" "$disk/root"
@@ -417,7 +418,7 @@ voters_stay_on_different_hosts() {
     local peer
     for peer in 127.0.0.2:700{0,1,2} 127.0.0.3:700{0,1}; do
         until_true "the admin server lists $peer" has_state "$peer" alive
-        [ "$(node_at "$peer" 6)" = "$(on "${peer:8:1}" uname -n)" ] || fail "$peer does not name its host"
+        [ "$(node_at "$peer" 6)" = "host-${peer:8:1}" ] || fail "$peer does not name its host"
     done
     drain 127.0.0.3:7000
     [[ $(voters) == "127.0.0.1:7000 127.0.0.2:700"?" 127.0.0.3:7001" ]] || fail "the voters are $(voters)"

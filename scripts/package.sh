@@ -22,7 +22,7 @@ write_sample() {
 # Derives the unit of a host's additional nodes from that of the first node, so that both have the same sandbox.
 write_node_template() {
     sed -e 's/^Description=.*/& %i\nReloadPropagatedFrom=scatter-node.service/' \
-        -e 's|^ExecStart=.*|ExecStart=/usr/lib/scatter/share-host %n|' \
+        -e 's|^ExecStart=.*|ExecStart=/usr/lib/scatter/share-host %n\nSyslogIdentifier=scatter-node|' \
         packaging/debian/scatter.scatter-node.service >"$extras/scatter-node@.service"
 }
 

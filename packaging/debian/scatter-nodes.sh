@@ -93,8 +93,6 @@ check_first_node() {
     [[ $(property 1 FragmentPath) != /etc/* \
         && $(property 1 ExecStart) =~ argv\[\]=("$standard"|"$share_host "[^\ ]+)\ \; ]] \
         || fail "scatter-node.service has its own unit file or ExecStart=; move those settings to node.toml"
-    [ -L $units/scatter-node@.service.d ] || [ ! -e $units/scatter-node@.service.d ] \
-        || fail "move the files in $units/scatter-node@.service.d to scatter-node.service.d, and delete the directory"
     [ "$count" -le "$current" ] || answer=$(probe 1) || fail "nodes can only be added to a working cluster: $answer"
 }
 
@@ -129,21 +127,32 @@ check_drained() {
     [ -z "$commands" ] || fail "nothing was changed, because these nodes must be drained first:$commands"
 }
 
-# Writes the first node's drop-in, or removes it so that a single node runs as if this command had never been used.
-write_shared_files() {
+# Writes the count and the first node's drop-in. A single node gets neither, and runs as in a new installation.
+write_count() {
     if [ "$count" = 1 ]; then
         rm -f $units/scatter-node.service.d/nodes.conf $count_file
-        [ ! -L $units/scatter-node@.service.d ] || rm $units/scatter-node@.service.d
         rmdir $units/scatter-node.service.d 2>/dev/null || true
         return
     fi
     mkdir -p $units/scatter-node.service.d
     printf '%s\n' "# Written by scatter-nodes." "[Service]" "ExecStart=" "ExecStart=$share_host %n" \
-        >$units/scatter-node.service.d/nodes.conf
-    ln -s -f -T scatter-node.service.d $units/scatter-node@.service.d
+        "SyslogIdentifier=scatter-node" >$units/scatter-node.service.d/nodes.conf
     echo "$count" >$count_file.new
     sync $count_file.new
     mv $count_file.new $count_file
+}
+
+# Gives the additional nodes the operator's drop-ins of scatter-node.service. systemd 252 ignores a linked directory.
+link_drop_ins() {
+    local file shared=$units/scatter-node@.service.d
+    rm -f "$shared"/00-shared-*.conf
+    for file in "$units"/scatter-node.service.d/*.conf; do
+        [[ -e $count_file && -e $file && $file != */nodes.conf ]] || continue
+        mkdir -p $shared
+        ln -s "$file" "$shared/00-shared-${file##*/}"
+    done
+    rmdir $shared 2>/dev/null || true
+    systemctl daemon-reload
 }
 
 # The drop-in outlives its node, as a record of the directory for `apt purge`.
@@ -173,7 +182,7 @@ set_count() {
     for ((number = 2; number <= count; number++)); do check_directory $number; done
     [ "$count" -ge "$current" ] || [ "$1" = --force ] || check_drained
     for ((number = 2; number <= count; number++)); do prepare_node $number; done
-    write_shared_files
+    write_count
     for ((number = 2; number <= max_nodes; number++)); do
         if [ $number -le "$count" ]; then
             systemctl enable --quiet --no-reload "$(unit $number)"
@@ -183,7 +192,7 @@ set_count() {
             say "stopped $(unit $number); its data stays in ${directory[1]}-$number"
         fi
     done
-    systemctl daemon-reload
+    link_drop_ins
     for number in "${!peer[@]}"; do
         if is_current "$number"; then wait_until_ready "$number"; else restart "$number"; fi
     done
@@ -212,6 +221,7 @@ current=1
 case ${1:-} in
     "") read_plan "$current"; list ;;
     restart)
+        link_drop_ins
         read_plan "$current"
         for number in "${!peer[@]}"; do
             if is_running "$number"; then restart "$number"; fi
