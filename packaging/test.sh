@@ -265,6 +265,19 @@ upgrade_keeps_security_off() {
         || fail "an additional node did not join the upgraded cluster"
 }
 
+second_node_votes() {
+    nsenter --net="/proc/$network/ns/net" curl --silent --noproxy '*' --max-time 10 http://127.0.0.3:7101/v1/status \
+        | grep -o '"role":"voter"' | wc -l | grep -q -x 2
+}
+
+# Neither node of machine 3 has a majority without the other.
+stopped_nodes_start_together() {
+    until_true "both nodes vote" second_node_votes
+    on 3 systemctl stop 'scatter-node*'
+    set_nodes 3 2
+    reads 3
+}
+
 nothing_runs_without_settings() {
     local unit
     for unit in scatter-{node,gateway,admin}; do
@@ -579,4 +592,5 @@ backups_outlive_the_package
 say "removed and purged the package on machine 3; the cluster still serves"
 upgrade_keeps_security_off
 say "an upgrade from $(dpkg-deb --field "$work/released.deb" Version) kept the key and left security off"
+stopped_nodes_start_together
 say "passed"

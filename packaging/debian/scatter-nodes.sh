@@ -17,7 +17,7 @@ usage() {
 Runs several Scatter nodes on this host. See /usr/share/doc/scatter/debian.md.
 
 Usage: scatter-nodes                  Lists the nodes
-       scatter-nodes COUNT [--force]  Sets the number of nodes, 1 to $max_nodes, and restarts them one after another
+       scatter-nodes COUNT [--force]  Sets the number of nodes, 1 to $max_nodes; a change restarts them in turn
        scatter-nodes restart          Restarts the running nodes one after another
 
 A lower COUNT stops the last nodes and keeps their data. They must be drained first, unless you add --force.
@@ -62,19 +62,21 @@ probe() { env -i /usr/bin/scatter-node --listen "${http[$1]}" --check ready 2>&1
 
 # A group can have voters on several nodes of this host, so each must catch up before the next one stops.
 wait_until_ready() {
-    local began=$SECONDS answer
+    local began=$SECONDS told=$SECONDS answer
     until answer=$(probe "$1"); do
         is_running "$1" || fail "$(unit "$1") has stopped; see \`journalctl -u $(unit "$1")\`"
         [ $((SECONDS - began)) -lt $ready_limit ] || fail "gave up after $ready_limit s: $answer"
+        [ $((SECONDS - told)) -lt 10 ] || { say "waiting: $answer"; told=$SECONDS; }
         sleep 0.5
     done
 }
 
-restart() {
+start() {
     say "starting $(unit "$1")"
     systemctl restart "$(unit "$1")" || fail "$(unit "$1") did not start; see \`journalctl -u $(unit "$1")\`"
-    wait_until_ready "$1"
 }
+
+restart() { start "$1"; wait_until_ready "$1"; }
 
 # The package has already restarted the first node. `deb-systemd-invoke` obeys the host's policy-rc.d.
 restart_after_upgrade() {
@@ -193,9 +195,10 @@ set_count() {
         fi
     done
     link_drop_ins
-    for number in "${!peer[@]}"; do
-        if is_current "$number"; then wait_until_ready "$number"; else restart "$number"; fi
-    done
+    # Stopped nodes start together, because they may need each other for a majority.
+    for ((number = 1; number <= count && number <= current; number++)); do is_running $number || start $number; done
+    for ((number = 1; number <= count && number <= current; number++)); do wait_until_ready $number; done
+    for number in "${!peer[@]}"; do is_current "$number" || restart "$number"; done
     [ "$count" = 1 ] || [ "$(nproc)" -ge $((3 * count)) ] \
         || say "note: $(nproc) cores are few for $count nodes; one node for every four cores is usually fastest"
     list
