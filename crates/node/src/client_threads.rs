@@ -45,7 +45,7 @@ impl ClientThreads {
     /// Returns the time slices in which a new task must run.
     pub(crate) fn time_slices(&self) -> Arc<TimeSlices> {
         match self {
-            Self::Workers(_) => Arc::default(),
+            Self::Workers(_) => Arc::new(TimeSlices::on_worker()),
             Self::EventLoop(shared) => shared.clone(),
         }
     }

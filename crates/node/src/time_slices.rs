@@ -1,23 +1,28 @@
 //! Bounds the time for which the peer port's clients occupy a thread.
 //!
 //! The tasks that share a time slice queue in order of arrival once it is used up. The thread's other tasks then run
-//! before the next slice begins. If they take long, as the driver does during the elections of many groups, the next
-//! slice is longer too, so that clients are not starved.
+//! before the next slice begins. If the consensus thread's other tasks take long, as during the elections of many
+//! groups, the next slice is longer too, so that clients are not starved.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// How long clients may occupy a thread before other tasks run. This is far below the heartbeat interval, but long
-/// enough for about a thousand small requests.
+/// How long clients may occupy the consensus thread before other tasks run. This is far below the heartbeat interval,
+/// but long enough for about a thousand small requests.
 const SLICE: Duration = Duration::from_millis(2);
 
 /// The maximum extension of a slice. It keeps the slice well below the heartbeat interval.
 const MAX_EXTENSION: Duration = Duration::from_millis(8);
 
-/// The time slices of one or more tasks.
+/// How long one task may occupy a Tokio worker. An HTTP request waits for a slice of every busy connection, so this
+/// slice is short and is never extended.
+const WORKER_SLICE: Duration = Duration::from_micros(500);
+
+/// The time slices of one or more tasks. The default suits the consensus thread.
 #[derive(Debug, Default)]
 pub struct TimeSlices {
+    is_on_worker: bool,
     spent_ns: AtomicU64,
     /// The time by which the current slice exceeds [`SLICE`].
     extension_ns: AtomicU64,
@@ -32,8 +37,13 @@ pub(crate) struct Turn<'a> {
 }
 
 impl TimeSlices {
+    /// Returns the time slices of one task on a Tokio worker.
+    pub(crate) fn on_worker() -> Self {
+        Self { is_on_worker: true, ..Self::default() }
+    }
+
     fn length(&self) -> Duration {
-        SLICE + Duration::from_nanos(self.extension_ns.load(Relaxed))
+        if self.is_on_worker { WORKER_SLICE } else { SLICE + Duration::from_nanos(self.extension_ns.load(Relaxed)) }
     }
 
     fn is_used_up(&self) -> bool {
@@ -86,6 +96,19 @@ mod tests {
             turn.await;
             assert_eq!(time_slices.length(), Duration::from_millis(slice_ms));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slice_on_a_worker_does_not_grow_with_the_other_tasks() {
+        let time_slices =
+            crate::client_threads::ClientThreads::Workers(tokio::runtime::Handle::current()).time_slices();
+        let length = time_slices.length();
+        time_slices.spent_ns.store(length.as_nanos() as u64, Relaxed);
+        let mut turn = std::pin::pin!(time_slices.next());
+        assert!((&mut turn).now_or_never().is_none());
+        tokio::time::advance(Duration::from_millis(500)).await;
+        turn.await;
+        assert_eq!(time_slices.length(), length);
     }
 
     #[tokio::test(start_paused = true)]
