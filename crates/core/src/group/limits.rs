@@ -56,7 +56,7 @@ pub struct Limits {
     pub exact_through: Slot,
 }
 
-/// The number of recently written keys that all replicas of a node cache together, which takes about 30 MiB.
+/// The number of recently written keys that all replicas of a node cache together, which takes about 50 MiB.
 const NODE_RECENT_KEYS: usize = 1 << 18;
 
 impl Limits {

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! All reads of a group in one event loop iteration form a single request to the core. The driver reads no values.
-//! After confirmation, each HTTP request's task reads the store itself, and a [`Confirmation`] serves the clients on the
-//! peer port.
+//! After confirmation, each HTTP request's task reads the store itself, and a [`Confirmation`] serves the clients on
+//! the peer port.
 //!
 //! Follower reads take the same path at a voting follower. The core then sends a ReadIndex request to the leader.
 
