@@ -324,6 +324,10 @@ impl ClientService for NodeService {
             self.handle(request.into_inner().0.body, Waiter::Client(responder));
         }
     }
+
+    fn is_stalled(&self) -> bool {
+        self.serving.watchdog.is_event_loop_stalled()
+    }
 }
 
 impl LocalNode for NodeService {

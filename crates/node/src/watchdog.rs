@@ -69,6 +69,10 @@ impl Watchdog {
         [&self.disk, &self.log].iter().any(|part| part.stalled_for(Instant::now()).is_some())
     }
 
+    pub(crate) fn is_event_loop_stalled(&self) -> bool {
+        self.event_loop.stalled_for(Instant::now()).is_some()
+    }
+
     /// Starts the thread that makes test writes. An idle node has no other evidence that its disk works.
     pub fn start_write_probe(&self, data_dir: &Path) -> io::Result<()> {
         let (progress, path) = (self.disk.clone(), data_dir.join(PROBE_FILE));

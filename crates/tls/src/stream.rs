@@ -121,6 +121,15 @@ impl Stream {
         Ok(Detached { kind, socket: duplicate.into() })
     }
 
+    /// Registers the connection with the current tokio runtime. After an error, the connection remains usable for as
+    /// long as its earlier runtime runs.
+    pub fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let socket = TcpStream::from_std(socket2::SockRef::from(&self.socket).try_clone()?.into())?;
+        self.kind.move_to(&socket2::SockRef::from(&socket));
+        self.socket = socket;
+        Ok(())
+    }
+
     /// Returns true if rustls has buffered bytes that are not yet written to the socket.
     #[must_use]
     pub fn has_unsent(&self) -> bool {

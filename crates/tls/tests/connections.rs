@@ -215,6 +215,7 @@ async fn revocation_closes_connections_but_expiry_does_not() {
     let (mut expiring, mut of_expiring) = pair(&brief, &node).await;
     let (mut gateway, of_gateway) = pair(&ca.tls("gateway"), &node).await;
     let mut of_gateway = of_gateway.detach().unwrap().attach().unwrap();
+    of_gateway.move_to_current_runtime().unwrap();
     while handshake(&brief, &node).await.1.is_ok() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

@@ -30,6 +30,9 @@ const MAX_DISPATCH_BATCH: usize = 32;
 pub trait ClientService: Send + Sync {
     /// Handles a batch of requests from one connection.
     fn serve(&self, batch: Vec<IncomingRequest>);
+
+    /// Returns true while the event loop is stuck. The node then sends no signs of life, so that its clients leave.
+    fn is_stalled(&self) -> bool;
 }
 
 /// The state shared by all client connections.
@@ -117,7 +120,12 @@ async fn send_heartbeats(clients: &Clients, client: &Client, behind: &Notify) ->
             changed = revision.changed() => changed.map_err(io::Error::other)?,
             () = delay => {}
         }
-        client.reply(HEARTBEAT_ID, 0, None, heartbeat(*revision.borrow()));
+        if clients.service.is_stalled() {
+            // Try again later, because the event loop may resume before the client leaves.
+            behind.notify_one();
+        } else {
+            client.reply(HEARTBEAT_ID, 0, None, heartbeat(*revision.borrow()));
+        }
     }
 }
 
@@ -229,10 +237,11 @@ impl ClientConnection<'_> {
                 let Some(frame) = self.buffer.next_frame()? else { break };
                 self.decoded = decode_batch(frame)?.into();
             }
-            let requests: Vec<_> = match self.decoded.len() {
+            let mut requests: Vec<_> = match self.decoded.len() {
                 0..=MAX_DISPATCH_BATCH => std::mem::take(&mut self.decoded).into(),
                 _ => self.decoded.drain(..MAX_DISPATCH_BATCH).collect(),
             };
+            requests.retain(|request| request.id != HEARTBEAT_ID || !self.clients.service.is_stalled());
             self.clients.metrics.client_requests.add(requests.len());
             self.caller = self.caller.refreshed();
             self.clients.service.serve(self.client.admit(requests, self.received_at.into_std(), &self.caller));

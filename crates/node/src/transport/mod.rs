@@ -417,8 +417,14 @@ impl Inner {
     where
         F: Future<Output = io::Result<()>> + Send,
     {
-        let detached = stream.detach()?;
-        let task = self.config.client_threads.spawn(async move { serve(detached.attach()?).await });
+        let task = self.config.client_threads.spawn(async move {
+            let mut stream = stream;
+            // Without a spare file descriptor, the consensus thread keeps polling the socket for this task.
+            if let Err(error) = stream.move_to_current_runtime() {
+                tracing::debug!(%error, "cannot move a client's socket to its thread");
+            }
+            serve(stream).await
+        });
         AbortOnDropHandle::new(task).await?
     }
 

@@ -8,16 +8,19 @@ use futures::future::join_all;
 use scatter_core::attributes::Attributes;
 use scatter_core::ring::Key;
 use scatter_core::scan::Scan;
+use scatter_core::types::RequestId;
 use scatter_core::wait::{Ask, Until};
 use scatter_core::watch::{Poll, Query};
 use scatter_node::client_threads::ClientThreads;
 use scatter_node::transport::{Pressure, TransportConfig};
+use scatter_wire::connection::HEARTBEAT_ID;
 use scatter_wire::frame::{PREAMBLE_BYTES, Versions, decode_batch};
 use scatter_wire::handshake::{self, HandshakeError};
 use scatter_wire::{
-    CallError, Channel, ClientBody, ClientReply, ConnectError, Connection, ConnectionOptions, Frame, FrameBatch, Hello,
-    ReadSource, Refusal, RefusedReason, ReplyBody,
+    CallError, Channel, ClientBody, ClientReply, ClientRequest, ConnectError, Connection, ConnectionOptions, Frame,
+    FrameBatch, Hello, ReadSource, Refusal, RefusedReason, ReplyBody,
 };
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -380,4 +383,72 @@ fn workers_serve_a_connection_while_the_event_loop_is_blocked() {
 fn a_small_host_serves_clients_on_the_event_loop() {
     let workers = tokio::runtime::Builder::new_multi_thread().worker_threads(3).build().expect("a runtime");
     assert!(matches!(ClientThreads::choose(workers.handle().clone()), ClientThreads::EventLoop(_)));
+}
+
+/// Sends requests with these IDs in one frame.
+async fn send_writes(stream: &mut TcpStream, ids: &[RequestId]) {
+    let mut batch = FrameBatch::new(1 << 10);
+    for &id in ids {
+        batch.push(&ClientRequest { id, budget_ms: 1000, hops: 0, body: write("") }).expect("fits");
+    }
+    stream.write_all(&batch.take()).await.expect("written");
+}
+
+#[test]
+fn a_stalled_node_ignores_pings() {
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, config);
+        node.service.hold();
+        let mut stream = TcpStream::connect(node.address()).await.expect("connected");
+        let hello = Hello::Client { cluster_name: "test".into(), agent: "patient".into() };
+        handshake::connect(&mut stream, &hello).await.expect("welcome");
+        for (is_stalled, served) in [(true, &[RequestId(1)][..]), (false, &[HEARTBEAT_ID, RequestId(1)])] {
+            node.service.is_stalled.store(is_stalled, Ordering::SeqCst);
+            send_writes(&mut stream, &[HEARTBEAT_ID, RequestId(1)]).await;
+            until(|| node.service.held() > 0).await;
+            let ids = node.service.release().into_iter().map(|incoming| incoming.request.into_inner().0.id);
+            assert_eq!(Vec::from_iter(ids), served);
+        }
+    });
+}
+
+#[test]
+fn a_stalled_node_sends_no_heartbeats_to_a_paused_client() {
+    on_all_client_threads(async |config| {
+        let dead_after = Duration::from_millis(50);
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 1, dead_after, ..config });
+        node.service.hold();
+        node.service.is_stalled.store(true, Ordering::SeqCst);
+        let options = ConnectionOptions { stall_timeout: Duration::from_millis(500), ..client_options() };
+        let connection = Connection::connect(&node.address(), options).await.expect("connected");
+        let _call = connection.call(write("waits"), 1000, 0).expect("sent");
+        until(|| connection.is_closed()).await;
+    });
+}
+
+/// Runs in a child process, because it uses up all file descriptors.
+#[test]
+fn a_client_that_gets_the_last_file_descriptor_is_served() {
+    const INSIDE: &str = "SCATTER_TEST_FEW_FILES";
+    if std::env::var_os(INSIDE).is_none() {
+        let mut child = std::process::Command::new("sh");
+        child.args(["-c", r#"ulimit -n 128 && exec "$0" "$@""#]).arg(std::env::current_exe().expect("a path"));
+        child.args(["--exact", "clients::a_client_that_gets_the_last_file_descriptor_is_served"]).env(INSIDE, "yes");
+        let output = child.output().expect("a shell");
+        let text = String::from_utf8_lossy(&output.stdout);
+        return assert!(text.contains("1 passed"), "{text}");
+    }
+    on_all_client_threads(async |config| {
+        let node = Node::start(ALICE, config);
+        // The node cannot accept the connection before the next await.
+        let stream = std::net::TcpStream::connect(node.address()).expect("connected");
+        stream.set_nonblocking(true).expect("non-blocking");
+        let mut stream = TcpStream::from_std(stream).expect("registered");
+        let mut files = Vec::from_iter(std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()));
+        files.pop();
+        let hello = Hello::Client { cluster_name: "test".into(), agent: "last".into() };
+        handshake::connect(&mut stream, &hello).await.expect("welcome");
+        send_writes(&mut stream, &[RequestId(1)]).await;
+        stream.read_u8().await.expect("a reply");
+    });
 }

@@ -268,6 +268,7 @@ impl PeerSink for Sink {
 /// Echoes requests immediately, or holds them until the test releases them.
 #[derive(Default)]
 pub(crate) struct Service {
+    pub(crate) is_stalled: AtomicBool,
     holding: AtomicBool,
     held: Mutex<Vec<IncomingRequest>>,
 }
@@ -297,6 +298,10 @@ impl ClientService for Service {
         } else {
             batch.into_iter().for_each(echo);
         }
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::SeqCst)
     }
 }
 
