@@ -78,6 +78,7 @@ pub struct NodeHealth {
     /// The timeouts to raise for a distant member. Only nodes of release 0.4.0 report any.
     pub short_timeouts: Option<ShortTimeouts>,
     /// The departures that the node has observed, and its estimate of the repair time.
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     pub lifetimes: Option<Lifetimes>,
     /// The latest checks of the node's groups whose replicas differed, and its replicas that wait for a rebuild.
     #[schemars(required)]
@@ -96,7 +97,7 @@ pub struct NodeHealth {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub broken_forwarding: Vec<BrokenLink>,
     /// The elections that the node has started in the last 10 minutes, by group.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "crate::or_unknown", skip_serializing_if = "Vec::is_empty")]
     pub elections: Vec<Campaigns>,
     /// The groups in which the node has known no leader for at least 5 s.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -8,6 +8,8 @@
 //! - A value that some release omits is an `Option`, and `None` means "not reported". Do not give it a default that
 //!   claims health. `#[schemars(required)]` marks a value that this release never leaves null.
 //! - A missing list reads as empty, unless its absence must stop a reader.
+//! - A malformed object that only adds detail reads as not reported (`or_unknown`). A malformed report of a fault makes
+//!   the document unreadable, so that it cannot count as health.
 //! - Kinds, roles and reasons are strings, because a later release may add values.
 //! - An object that a reader passes on keeps the fields of later releases in [`Unknown`].
 //! - A released field keeps its name and type. It also stays null, or stays absent, when it has no value.
@@ -46,7 +48,7 @@ pub const MAX_LISTED: u32 = 32;
 /// The maximum number of hot partitions, and of hot keys, for one group.
 pub const MAX_HOT: u32 = 5;
 
-/// Deserializes a malformed measurement as `None`, so that the rest of the status stays usable.
-fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned>(field: D) -> Result<Option<T>, D::Error> {
-    Ok(serde_json::from_value(Value::deserialize(field)?).ok())
+/// Deserializes a malformed detail as not reported, so that the rest of the document stays usable.
+fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(field: D) -> Result<T, D::Error> {
+    Ok(serde_json::from_value(Value::deserialize(field)?).unwrap_or_default())
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Status {
     /// The cluster's name and, after bootstrap, its ID.
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     #[schemars(required)]
     pub cluster: Option<Cluster>,
     /// The node's ID, addresses, zone, host and boot counter.
@@ -61,6 +62,7 @@ pub struct Status {
     #[schemars(length(max = "crate::MAX_LISTED"))]
     pub broken_forwarding: Vec<BrokenLink>,
     /// The elections that the node has started in the last 10 minutes, by group.
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     #[schemars(length(max = "crate::MAX_LISTED"))]
     pub elections: Vec<Campaigns>,
     /// The groups whose local replica has known no leader for at least 5 s.
@@ -78,6 +80,7 @@ pub struct Status {
     /// The IDs of nodes that were draining when they stopped.
     pub departed: Vec<String>,
     /// The departures that the node has observed, and its estimate of the repair time.
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     pub lifetimes: Option<Lifetimes>,
     /// The last complete backup that the node knows of.
     pub last_backup: Option<LastBackup>,

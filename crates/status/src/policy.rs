@@ -15,7 +15,7 @@ pub struct Decision {
     /// is blocked.
     pub action: String,
     /// The parameters of the action.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     #[schemars(required)]
     pub detail: Option<ActionDetail>,
     /// The reason as a name, such as `draining`.

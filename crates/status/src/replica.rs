@@ -40,6 +40,7 @@ pub struct Replica {
     #[schemars(required)]
     pub lease_ms: Option<u64>,
     /// The group's members.
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     pub configuration: Option<Configuration>,
     /// The number of keys.
     pub keys: Option<u64>,
@@ -50,11 +51,13 @@ pub struct Replica {
     /// The version of that range.
     pub range_version: Option<u64>,
     /// The group's neighbours on the ring.
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     pub links: Option<Links>,
     /// The group's unfinished merge or repartition.
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     pub pending: Option<Pending>,
     /// The unsafe recoveries that the group's data has gone through.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "crate::or_unknown")]
     pub recovered: Vec<Recovery>,
     /// The group's feature level.
     pub feature_level: Option<u16>,

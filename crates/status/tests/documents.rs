@@ -34,6 +34,31 @@ fn any_field_of_a_node_or_replica_may_be_missing_except_the_group() {
 }
 
 #[test]
+fn a_malformed_detail_is_dropped_but_a_malformed_fault_is_an_error() {
+    let with_odd = |path: &str| {
+        let mut document = released();
+        *document.pointer_mut(path).expect(path) = json!(-0.5);
+        serde_json::from_value::<Status>(document)
+    };
+    let in_replica = |name| format!("/replicas/0/{name}");
+    let details = ["/cluster", "/load", "/degraded", "/lifetimes", "/elections", "/policy/0/detail"].map(str::to_owned);
+    let replica_details = ["configuration", "links", "pending", "recovered", "hot", "hot_spot", "copy"];
+    for path in details.into_iter().chain(replica_details.map(in_replica)) {
+        let (mut status, mut expected) = (json!(with_odd(&path).expect(&path)), released());
+        let value = status.pointer_mut(&path).expect(&path).take();
+        assert!([Value::Null, json!([])].contains(&value), "{path} reads as {value}");
+        *expected.pointer_mut(&path).expect(&path) = Value::Null;
+        assert_eq!(status, expected, "{path}");
+    }
+    let faults = ["/unready", "/disk_full", "/disk_findings", "/stalls", "/broken_links"].map(str::to_owned);
+    for path in faults.into_iter().chain(["check", "dispute", "quarantined", "damaged"].map(in_replica)) {
+        assert!(with_odd(&path).is_err(), "{path} reads as healthy");
+    }
+    let health = |name: &str| serde_json::from_value::<Health>(json!({ "nodes": [{ "id": "1", name: -0.5 }] }));
+    assert_eq!(["lifetimes", "elections", "failed_checks"].map(|name| health(name).is_ok()), [true, true, false]);
+}
+
+#[test]
 fn later_fields_and_values_are_accepted_everywhere() {
     fn extend(value: &mut Value, schema: &Value) {
         match value {
