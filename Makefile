@@ -26,7 +26,7 @@ REST :=
 .PHONY: conformance bench paper python-test python-released recipes external-test consul-test deps-test
 .PHONY: test-all test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods book
-.PHONY: go-check go-test javascript-check javascript-test pgo
+.PHONY: go-check go-test javascript-check javascript-test pgo build-basic
 
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
@@ -35,13 +35,15 @@ SHIPPED := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client
 # scatter-unify enables the dependency features that the tests use, so `make test` does not recompile dependencies.
 PROGRAMS := $(SHIPPED) -p scatter-unify
 
-# `make run` builds as little as it can. OPTIMISE=1 builds the faster programs that the tests use.
+# `make run` and `make test` share one unoptimised build. OPTIMISE=1 selects the faster programs of `make test-all`.
 QUICK := $(if $(filter 1,$(OPTIMISE)),,$(addprefix --config profile.dev., \
-    opt-level=0 debug=false incremental=false package.scatter-core.opt-level=0 package.scatter-protocol.opt-level=0))
+    opt-level=0 debug=false incremental=false $(foreach crate,core protocol sim,package.scatter-$(crate).opt-level=0)))
 
+# The packages of `make test`, which leaves the development tools to `make test-all`.
+BASIC := --workspace $(addprefix --exclude scatter-,bench churn figure model scale)
 # The scatter-e2e tests start the real programs, so those must be built first.
-BUILD_TESTS := $(CARGO) build --workspace --bins --tests --examples
-DOC_TESTS := $(CARGO) test --workspace --doc --quiet
+TEST_TARGETS := --bins --tests --examples
+TEST := BASIC_PACKAGES="$(BASIC)" BASIC_PROFILE="$(QUICK)" exec scripts/test.sh
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 
 INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
@@ -55,16 +57,16 @@ run: deps ## Runs three nodes, a gateway and the admin page; SECURE=1 adds TLS, 
 	@$(CARGO) build $(QUICK) $(PROGRAMS)
 	@exec scripts/run.sh
 
-test: build-tests ## Tests every feature in a few minutes; ARGS=name finds any test, and NEXTEST=0 ignores cargo-nextest
-	@$(DOC_TESTS)
-	@$(WITH_PROGRAMS) exec scripts/test.sh basic $(ARGS)
+test: build-basic ## Tests every feature in a few minutes; ARGS=name selects tests, and NEXTEST=0 ignores cargo-nextest
+	@$(CARGO) test $(QUICK) $(BASIC) --doc --quiet
+	@$(WITH_PROGRAMS) $(TEST) basic $(ARGS)
 
 test-all: build-tests ## Runs all Rust tests, including the slow ones; REST=1 leaves out those of `make test`
-	@$(if $(filter 1,$(REST)),true,$(DOC_TESTS))
-	@$(WITH_PROGRAMS) exec scripts/test.sh $(if $(filter 1,$(REST)),rest,all) $(ARGS)
+	@$(CARGO) test --workspace --doc --quiet
+	@$(WITH_PROGRAMS) $(TEST) $(if $(filter 1,$(REST)),rest,all) $(ARGS)
 
-test-quick: build-tests ## Runs only the libraries' unit tests and the golden traces
-	@exec scripts/test.sh quick $(ARGS)
+test-quick: build-basic ## Runs only the libraries' unit tests and the golden traces
+	@$(TEST) quick $(ARGS)
 
 fix: deps-lint ## Formats, and applies clippy's suggestions
 	cargo fmt --all
@@ -160,7 +162,10 @@ fuzz: deps ## Fuzzes each parser for ten minutes; ARGS selects parsers
 ##@ Tests with real processes
 
 build-tests: deps-test
-	@$(BUILD_TESTS)
+	@$(CARGO) build --workspace $(TEST_TARGETS)
+
+build-basic: deps-test
+	@$(CARGO) build $(QUICK) $(BASIC) $(TEST_TARGETS)
 
 processes: build-tests ## Runs only the tests that start real processes: kills, pauses, corruption, full disks
 	@$(WITH_PROGRAMS) exec scripts/test.sh processes $(ARGS)
@@ -291,8 +296,9 @@ script-test: deps ## Tests the CI runner, the build scripts and the Compose file
 	@python=$$(scripts/python.sh k8s/tests/requirements.txt); \
 	    exec "$$python/python" -B -m pytest -q -p no:cacheprovider scripts/tests $(ARGS)
 
-unified: build-tests ## Checks that `make run` and `make test` share their third-party crates
-	@if $(CARGO) build $(PROGRAMS) 2>&1 | grep Compiling | grep -v scatter-unify; then \
+unified: build-tests ## Checks that `make run`, `make test` and `make test-all` share their third-party crates
+	@if { $(CARGO) build $(BASIC) $(TEST_TARGETS); $(CARGO) build $(PROGRAMS); } 2>&1 \
+	    | grep Compiling | grep -v scatter-unify; then \
 	    echo "unified: the above were compiled twice; crates/dev/unify/Cargo.toml lacks a feature"; exit 1; \
 	fi
 

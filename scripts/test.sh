@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the tests that `make build-tests` has built, with cargo-nextest if it is installed.
+# Runs the tests that the Makefile has built, with cargo-nextest if it is installed.
 #
 #   scripts/test.sh all [ARGUMENT...]         every test except the doc tests; the arguments go to the test runner
 #   scripts/test.sh basic [ARGUMENT...]       the selection of `make test`; a filter among the arguments replaces it
@@ -7,7 +7,9 @@
 #   scripts/test.sh processes [ARGUMENT...]   the tests that start real processes
 #   scripts/test.sh quick [ARGUMENT...]       the libraries' unit tests and the golden traces, always with `cargo test`
 #
-#   NEXTEST   0 uses `cargo test` although cargo-nextest is installed
+#   NEXTEST          0 uses `cargo test` although cargo-nextest is installed
+#   BASIC_PACKAGES   cargo's options that select the packages of "basic" and "quick"; "rest" tests the others in full
+#   BASIC_PROFILE    cargo's options with which "basic" and "quick" were built
 #
 # The commands select the workspace, because single packages would get other Cargo features and be compiled again.
 set -euo pipefail
@@ -17,18 +19,26 @@ suites='all|basic|rest|processes|quick'
 suite=$1
 arguments=("${@:2}")
 [[ " $* " = *" -- "* ]] || arguments+=(--)
-process_targets=( --test processes --test commands --test metrics --test smoke --test judge )
+read -ra basic_packages <<<"${BASIC_PACKAGES:---workspace}"
+e2e_targets=( --test processes --test commands --test metrics )
+if [[ $suite =~ basic|quick ]]; then
+    read -ra build <<<"${basic_packages[*]} ${BASIC_PROFILE:-}"
+    process_targets=("${e2e_targets[@]}")
+else
+    build=(--workspace)
+    process_targets=("${e2e_targets[@]}" --test smoke --test judge --bin scatter-churn)
+fi
 # Further cores add no tests, because all clusters share one disk.
 cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 cores=$((cores < 16 ? cores : 16))
 # Tests that share a process also share its limit on open files.
 ulimit -S -n hard
 
-cargo_test() { scripts/cargo.sh test --workspace --no-fail-fast "$@" "${arguments[@]}"; }
+cargo_test() { scripts/cargo.sh test "${build[@]}" --no-fail-fast "$@" "${arguments[@]}"; }
 
 # The testbed admits one test more than there are cores. The spare threads let light tests overtake waiting heavy ones.
 process_tests() {
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((cores + 6))} cargo_test "${process_targets[@]}" --bin scatter-churn
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((cores + 6))} cargo_test "${process_targets[@]}"
 }
 
 uses_nextest() { [ "${NEXTEST:-1}" != 0 ] && cargo nextest --version >/dev/null 2>&1; }
@@ -43,7 +53,7 @@ has_filter() {
     return 1
 }
 
-list_tests() { scripts/cargo.sh test --workspace --quiet "$@" -- --list | sed -n 's/: test$//p'; }
+list_tests() { scripts/cargo.sh test --quiet "$@" -- --list | sed -n 's/: test$//p' | sort; }
 
 # Prints the tests among $2 that the file $1 lists. Fails if a line of the file matches none.
 listed_in() {
@@ -54,15 +64,19 @@ listed_in() {
     done <"$1"
 }
 
-# "rest" runs exactly the names that "basic" skips, so each test belongs to one of them.
+# "rest" runs the names that "basic" skips or does not build, so each test belongs to one of them.
 select_tests() {
     local all processes basic rest name filterset
-    all=$(list_tests --tests)
-    processes=$(list_tests "${process_targets[@]}")
+    all=$(list_tests "${build[@]}" --tests)
+    processes=$(list_tests "${build[@]}" "${e2e_targets[@]}")
     basic=$(listed_in .config/basic-process-tests.txt "$processes")
     rest=$(listed_in .config/slow-tests.txt "$all")
     rest+=" $(grep -v -x -F "$basic" <<<"$processes")"
-    [ "$suite" = rest ] || can_run_portable || rest+=" $(sed -n /::portable::/p <<<"$all")"
+    if [ "$suite" = rest ]; then
+        rest+=" $(list_tests "${basic_packages[@]}" --tests | comm -13 - <(echo "$all"))"
+    elif ! can_run_portable; then
+        rest+=" $(sed -n /::portable::/p <<<"$all")"
+    fi
     if uses_nextest; then
         # nextest ignores `--exact --skip` here.
         filterset="test(/^($(xargs <<<"$rest" | tr ' ' '|'))$/)"
@@ -86,13 +100,13 @@ if [ "$suite" = quick ]; then
     # Property tests try fewer cases, and the sweeps over seeds are left out.
     arguments+=(--skip policy::tests::balancing --skip the_search_agrees_with_brute_force)
     PROPTEST_CASES=${PROPTEST_CASES:-32} cargo_test --quiet --lib
-    scripts/cargo.sh test --workspace --quiet --test main golden::
+    scripts/cargo.sh test "${build[@]}" --quiet --test main golden::
 elif uses_nextest; then
     filter=()
     [ "$suite" != processes ] || filter=(--filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))')
     # Process tests mostly wait, so more tests run at once than there are cores.
     export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((cores + 2))}
-    exec scripts/cargo.sh nextest run --workspace "${filter[@]}" "${arguments[@]}"
+    exec scripts/cargo.sh nextest run "${build[@]}" "${filter[@]}" "${arguments[@]}"
 elif [ "$suite" = processes ]; then
     process_tests
 else

@@ -15,7 +15,8 @@ def test_both_halves_run_and_either_can_fail(failing: str, code: int) -> None:
 
 CARGO = r"""#!/bin/bash
 case $* in
-    *--tests*--list) printf '%s: test\n' unit sweep::one sweep::two starts starts_again ;;
+    *--exclude*--tests*--list) printf '%s: test\n' unit sweep::one sweep::two starts starts_again ;;
+    *--tests*--list) printf '%s: test\n' unit tool sweep::one sweep::two starts starts_again unit ;;
     *--list) printf '%s: test\n' starts starts_again ;;
     *) echo "$*" ;;
 esac
@@ -28,7 +29,8 @@ def run_suite(arguments: str, basic: str = "starts", slow: str = "sweep::*") -> 
     Path(".config/basic-process-tests.txt").write_text(f"# A comment.\n\n{basic}\n")
     Path(".config/slow-tests.txt").write_text(slow)
     Path("cargo").symlink_to("scripts/cargo.sh")
-    command = f"PATH=$PWD:$PATH SCATTER_RUN_ALL=1 scripts/test.sh {arguments}"
+    basic_build = "BASIC_PACKAGES='--workspace --exclude tool' BASIC_PROFILE=-q"
+    command = f"PATH=$PWD:$PATH SCATTER_RUN_ALL=1 {basic_build} scripts/test.sh {arguments}"
     return subprocess.run(command, shell=True, capture_output=True, text=True, check=False)
 
 
@@ -36,11 +38,11 @@ def run_suite(arguments: str, basic: str = "starts", slow: str = "sweep::*") -> 
     ("nextest", "arguments", "ending"),
     [
         ("0", "basic", " -- --exact --skip sweep::one --skip sweep::two --skip starts_again"),
-        ("0", "rest -j 2", " -j 2 -- --exact sweep::one sweep::two starts_again"),
+        ("0", "rest -j 2", " -j 2 -- --exact sweep::one sweep::two starts_again tool unit"),
         ("0", "basic sweep", " sweep --"),
-        ("1", "basic", "--workspace --filterset not test(/^(sweep::one|sweep::two|starts_again)$/) --"),
-        ("1", "rest", "--workspace --filterset test(/^(sweep::one|sweep::two|starts_again)$/) --"),
-        ("1", "basic sweep", "--workspace sweep --"),
+        ("1", "basic", "--exclude tool -q --filterset not test(/^(sweep::one|sweep::two|starts_again)$/) --"),
+        ("1", "rest", "--workspace --filterset test(/^(sweep::one|sweep::two|starts_again|tool|unit)$/) --"),
+        ("1", "basic sweep", "--workspace --exclude tool -q sweep --"),
         ("1", "all", "--workspace --"),
     ],
 )
