@@ -173,7 +173,8 @@ fn writes_do_not_wait_for_a_refused_compaction() {
             }
             store.flush().unwrap();
         }
-        ended.send(()).unwrap();
+        // The test's thread closes the store, so that the process cannot exit meanwhile.
+        ended.send(store).unwrap();
     });
     end.recv_timeout(RECOVERY_TIMEOUT).expect("writes are not blocked");
 }

@@ -186,32 +186,33 @@ fn write_inside_of_scans(store: &RocksStore, depth: u64) {
     }
 }
 
-#[test]
-fn pinned_memtables_do_not_block_writes() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
+/// Fails if `write` blocks. Returns only after the store is closed, because closing it during RocksDB's exit handlers
+/// aborts the process.
+fn expect_unblocked(store: RocksStore, write: fn(&RocksStore)) {
     let (ended, end) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        write_inside_of_scans(&store, 6);
-        ended.send(store.statistics().memtable_bytes).unwrap();
+        write(&store);
+        ended.send(store).unwrap();
     });
     end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
 }
 
 #[test]
+fn pinned_memtables_do_not_block_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    expect_unblocked(open(directory.path()), |store| write_inside_of_scans(store, 6));
+}
+
+#[test]
 fn value_larger_than_memtable_does_not_block_writes() {
     let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    let (ended, end) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
+    expect_unblocked(open(directory.path()), |store| {
         for (key, length) in [(b"a", 1 << 20), (b"b", 64 << 10), (b"c", 64 << 10)] {
             let mut batch = RocksBatch::default();
             batch.put(key, &noise(1, length));
             store.write(batch).unwrap();
         }
-        ended.send(()).unwrap();
     });
-    end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
 }
 
 #[test]
@@ -477,12 +478,7 @@ fn writes_continue_when_compactions_are_skipped() {
         put(&store, &[("k", &number.to_string())]);
         store.flush().unwrap();
     }
-    let (ended, end) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
-        fill(&store, "t", 100);
-        ended.send(()).unwrap();
-    });
-    end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
+    expect_unblocked(store, |store| fill(store, "t", 100));
 }
 
 #[test]
