@@ -92,7 +92,7 @@ impl World {
         self.watch_leaders(group, SECOND / 10, &mut leaders)?;
         self.run_until(self.now + EXPIRES_WITHIN - SECOND / 10)?;
         let due = self.workload.take_due(self.now);
-        if leaders.len() > 1 || leaders.iter().any(|host| is_excused[*host]) {
+        if leaders.len() > 1 || leaders.iter().any(|(host, _)| is_excused[*host]) {
             // The outage need not count towards key expiry if the next leader fails immediately or cannot determine how
             // long ago an expiry deadline was set. See docs/reference/http-api.md.
             return Ok(());
@@ -128,12 +128,15 @@ impl World {
         })
     }
 
-    /// Runs for `time` and adds every host that leads the group meanwhile to `leaders`.
-    fn watch_leaders(&mut self, group: GroupId, time: Time, leaders: &mut BTreeSet<usize>) -> CheckResult {
+    /// Runs for `time` and adds every host that leads the group meanwhile to `leaders`, with its ballot. A host that
+    /// loses its ballot and is elected again therefore counts twice.
+    fn watch_leaders(&mut self, group: GroupId, time: Time, leaders: &mut BTreeSet<(usize, Ballot)>) -> CheckResult {
         let end = self.now + time;
         while self.now < end {
             self.run_until(end.min(self.now + MILLISECOND))?;
-            leaders.extend((0..self.hosts.len()).filter(|host| self.leads(*host, group)));
+            let ballot_of = |host: usize| Some(status_of(&self.hosts[host].process.as_ref()?.node, group)?.ballot);
+            let hosts = (0..self.hosts.len()).filter(|host| self.leads(*host, group));
+            leaders.extend(hosts.filter_map(|host| Some((host, ballot_of(host)?))));
         }
         Ok(())
     }
