@@ -81,6 +81,10 @@ pub(super) struct Client {
     script: Script,
     /// The number of operations that have succeeded under this script.
     pub(super) successes: u32,
+    /// The number of attempts that were aborted because their intents had timed out.
+    pub(super) aborts: u32,
+    /// The duration of the slowest operation.
+    pub(super) max_latency: Time,
     /// The client's lane, with its last sequence number and the highest revision that the client has seen.
     lane: TxnId,
     routes: RoutingCache,
@@ -89,6 +93,7 @@ pub(super) struct Client {
     /// The remaining TTL of the last row that a page or a transaction has returned.
     pub(super) last_ttl_ms: Option<u64>,
     task: Option<Task>,
+    started_at: Time,
     deadline: Time,
 }
 
@@ -105,11 +110,14 @@ impl World {
         self.txn.clients.push(Client {
             script,
             successes: 0,
+            aborts: 0,
+            max_latency: 0,
             lane,
             routes,
             permit: None,
             last_ttl_ms: None,
             task: None,
+            started_at: 0,
             deadline: 0,
         });
         self.refresh_routes(client);
@@ -161,7 +169,7 @@ impl World {
         let (deadline, state) = (self.now + timeout, &mut self.txn.clients[client]);
         self.txn.started += 1;
         state.lane.sequence += 1;
-        state.deadline = deadline;
+        (state.started_at, state.deadline) = (self.now, deadline);
         if !matches!(state.script, Script::Hold) {
             state.routes.responsive.get_or_insert_default().retain(|_, at| self.now - *at < nanos(RESPONSIVE_FOR));
         }
@@ -282,6 +290,7 @@ impl World {
             self.on_lock_attempt_ended(client, &Err(TxnFailure::Unknown));
             return Ok(());
         }
+        self.txn.clients[client].aborts += u32::from(delivery.outcome == Some(TxnOutcome::Aborted));
         let ending = coordinator.on_delivery(token, delivery, Instant(self.now));
         self.send_calls(client, &mut coordinator, invocation, hold);
         let Some(ending) = ending else {
@@ -342,6 +351,7 @@ impl World {
         self.txn.answered += usize::from(has_succeeded);
         let state = &mut self.txn.clients[client];
         state.successes += u32::from(has_succeeded);
+        state.max_latency = state.max_latency.max(self.now - state.started_at);
         let thinks = matches!(state.script, Script::Random(_)) || !has_succeeded;
         let pause = if thinks { self.txn.random.below(self.plan.txn.think_time) } else { 0 };
         self.at(self.now + pause, Event::Txn(TxnEvent::Client(client)));

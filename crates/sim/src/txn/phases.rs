@@ -66,12 +66,18 @@ impl World {
     }
 
     /// I83: each of the clients from `first` on completes six transactions in the time of eight timeouts.
+    ///
+    /// A client is exempt if the lock queues alone exceed the timeout: it has needed longer even with a long timeout,
+    /// and no abort has ever cost it its place.
     fn compete_with_default_timeout(&mut self, first: usize) -> CheckResult {
+        let was_slow: Vec<_> = self.txn.clients[first..].iter().map(|it| it.max_latency > DEFAULT_TIMEOUT).collect();
         self.txn.rival_timeout = DEFAULT_TIMEOUT;
         self.txn.clients[first..].iter_mut().for_each(|client| client.successes = 0);
         let is_fair = |world: &Self| world.txn.clients[first..].iter().all(|client| client.successes >= 6);
-        let is_fair = self.idle_until(8 * DEFAULT_TIMEOUT, is_fair)?;
+        self.idle_until(8 * DEFAULT_TIMEOUT, is_fair)?;
         self.txn.rival_timeout = RIVAL_TIMEOUT;
+        let mut rivals = self.txn.clients[first..].iter().zip(was_slow);
+        let is_fair = rivals.all(|(client, was_slow)| client.successes >= 6 || was_slow && client.aborts == 0);
         require(83, is_fair, || format!("a client with the default timeout starves\n{}", describe(self)))
     }
 
