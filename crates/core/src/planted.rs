@@ -982,6 +982,8 @@ bugs! {
     CheckWithdrawsAllViews => "check-withdraws-all-views",
     /// A quarantined replica truncates its log, which a lagging member with the only good copy needs.
     QuarantinedTruncates => "quarantined-truncates",
+    /// A quarantined leader transfers its leadership only once all its entries are decided.
+    QuarantinedAwaitsDecisions => "quarantined-awaits-decisions",
     /// A lagging voter whose snapshot request is refused asks no other member for the entries.
     LaggardAsksOnlyLeader => "laggard-asks-only-leader",
     /// A copy's window grows although its chunks could delay a heartbeat beyond the election timeout.

@@ -32,11 +32,15 @@ fn filled(value: fn(u64) -> String) -> Cluster {
     filled_at(FeatureLevel::FIRST, 4000, value)
 }
 
+/// Returns settings with which a flush truncates nearly the whole log.
+fn short_log(letter: char) -> Config {
+    Config { log_memory_bytes: 0, log_retain_slots: 2, ..config(letter) }
+}
+
 fn filled_at(feature_level: FeatureLevel, snapshot_chunk_bytes: usize, value: fn(u64) -> String) -> Cluster {
     let mut cluster = Cluster::empty();
     for letter in "ABCD".chars() {
-        let small =
-            Config { feature_level, snapshot_chunk_bytes, log_memory_bytes: 0, log_retain_slots: 2, ..config(letter) };
+        let small = Config { feature_level, snapshot_chunk_bytes, ..short_log(letter) };
         cluster.add(letter, address(letter), if letter == 'D' { "" } else { "ABC" }, "ABC", small);
         cluster.start(letter);
     }
@@ -165,6 +169,32 @@ fn only_good_copy_gets_truncated_entries_from_a_quarantined_follower() {
     cluster.run(30_000);
     assert!("AB".chars().all(|letter| cluster.status(letter).unwrap().rebuild.is_none()), "the rebuilds have stalled");
     assert_current(&mut cluster, 10..60);
+}
+
+#[test]
+fn quarantined_leader_hands_over_entries_that_it_cannot_decide() {
+    let mut cluster = Cluster::empty();
+    for letter in "ABCDE".chars() {
+        cluster.add(letter, address(letter), "ABCDE", "ABCDE", short_log(letter));
+        cluster.start(letter);
+    }
+    cluster.run(3000);
+    cluster.crash('C');
+    write(&mut cluster, 10..50, random);
+    "AB".chars().for_each(|letter| cluster.flush(letter));
+    cluster.run(100);
+    // The next entry needs `C`, which needs a snapshot.
+    "DE".chars().for_each(|letter| cluster.crash(letter));
+    cluster.put('A', "p/50", &random(50));
+    cluster.run(10);
+    damage_on(&mut cluster, 'A', "p/10");
+    cluster.start('C');
+    // A leader without decisions steps down by itself only after more than 7 s.
+    cluster.run(7000);
+    assert_eq!(cluster.leader(), Some('B'));
+    cluster.run(30_000);
+    assert_eq!(cluster.status('A').unwrap().rebuild, None);
+    assert_current(&mut cluster, 10..51);
 }
 
 #[test]

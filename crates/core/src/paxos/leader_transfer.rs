@@ -182,10 +182,15 @@ impl Leading<'_> {
         // log.
         let ready = |peer: &&Peer| peer.through == through && peer.has_replied_recently(cx);
         let peer = self.leader.peers.get(&transfer.to).filter(ready)?;
-        // Wait until all entries are decided. If full disks prevent that, transfer leadership anyway, because the new
-        // leader may reach other members that have space.
+        // Wait until all entries are decided, unless only a new leader may be able to decide them. It may reach members
+        // whose disks have space, or send a lagging voter the snapshot that a quarantined leader refuses.
         let has_time = cx.now.instant.after(cx.timeout(transfer.to, cx.config.election_max) * 2) < transfer.deadline;
-        let may_decide = self.leader.disk_space == DiskSpace::Enough || has_time && self.completes_proposed_writes();
+        let has_better_copy = self.state.rebuild.is_some() && peer.rebuilds_until <= cx.now.instant;
+        let may_decide = if self.leader.disk_space == DiskSpace::Enough {
+            has_time || !has_better_copy.or_bug(Bug::QuarantinedAwaitsDecisions, || false)
+        } else {
+            has_time && self.completes_proposed_writes()
+        };
         if decided != through && may_decide {
             return None;
         }
