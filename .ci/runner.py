@@ -145,18 +145,16 @@ def run(jobs: list[Job], deadline: float | None) -> None:
 
 
 def summarize(jobs: list[Job], began: float) -> None:
-    for job in jobs:
-        if job.process and job.failed and not job.step.closing_lines:
-            print(f"\n== ci: the end of {job.log} ==", *job.output()[-FAILURE_LINES:], sep="\n")
     print(f"\n== ci: steps, in seconds ==\n{'step':14} start  time   CPU  result")
     for job in jobs:
         times = f"{job.started - began:6.0f}{job.seconds:6.0f}{job.cpu_seconds:6.0f}" if job.process else ""
         print(f"{job.step.name:14}{times:18}  {job.result}")
-    for job in jobs:
-        if job.process and job.failed and (panic := job.first_panic()):
+    # Failures come last, because some log viewers keep only the last lines.
+    for job in sorted((job for job in jobs if job.process), key=lambda job: job.failed):
+        if job.failed and (panic := job.first_panic()):
             print(f"== ci: first panic of {job.step.name} ==", *panic, sep="\n")
-        if job.process and job.step.closing_lines:
-            print(f"== ci: closing lines of {job.step.name} ==", *job.output()[-job.step.closing_lines :], sep="\n")
+        if count := job.step.closing_lines or job.failed * FAILURE_LINES:
+            print(f"== ci: closing lines of {job.step.name} ==", *job.output()[-count:], sep="\n")
     failed = [job.step.name for job in jobs if job.failed]
     verdict = f"FAILED ({', '.join(failed)})" if failed else "PASSED"
     remark = ""

@@ -34,13 +34,14 @@ access=()
 
 say() { echo "package test: $*"; }
 
+# The reason comes last, where CI's summary shows it.
 fail() {
-    say "$*"
     local i
     for i in "${!init_pid[@]}"; do
         say "journal of machine $i:"
         on "$i" journalctl --no-pager -q -n 30 -u 'scatter-*' || true
     done
+    say "FAILED: $*"
     exit 1
 }
 
@@ -94,6 +95,9 @@ clean() {
     rm -rf --one-file-system "$work"
 }
 trap clean EXIT
+# Names the command at which `set -e` ends the test.
+set -E
+trap 'say "line $LINENO: exit code $? of: $BASH_COMMAND" >&2' ERR
 trap 'exit 130' INT
 trap 'exit 143' TERM
 

@@ -45,13 +45,14 @@ def test_steps_run_side_by_side_unless_they_share_a_lock() -> None:
 
 def test_a_failure_blocks_only_the_steps_that_need_it() -> None:
     define(
-        'bad = {run = "false | cat; true", locks = ["x"]}',
+        'bad = {run = "echo the cause; false | cat; true", locks = ["x"]}',
         'blocked = {run = "true", needs = ["bad"]}',
         'tests = {run = "echo noise; echo all well", locks = ["x"], closing_lines = 1}',
     )
     output = ci(code=1)
     assert results(output) == {"bad": "FAILED: exit code 1", "blocked": "not run: needs bad", "tests": "passed"}
-    assert re.search(r"==\nall well\nci: FAILED \(bad, blocked\) in \d+ s; not run: blocked\n$", output)
+    closing = r"==\nall well\n== ci: closing lines of bad ==\nthe cause\n"
+    assert re.search(closing + r"ci: FAILED \(bad, blocked\) in \d+ s; not run: blocked\n$", output)
 
 
 def test_the_summary_repeats_the_first_panic_of_a_failed_step() -> None:
