@@ -29,6 +29,7 @@ registered=(--register=no)
 network=
 before=
 after=
+oldest_backup=
 # Environment variables for scatterctl. Empty if the previous release has no security support.
 access=()
 
@@ -295,8 +296,8 @@ invalid_settings_are_not_retried() {
     on 1 sh -c "echo 'node.zon = 1' >/etc/scatter/node.toml"
     if on 1 systemctl start scatter-node 2>/dev/null; then fail "the node starts with a setting that does not exist"; fi
     on 1 systemctl --quiet is-failed scatter-node || fail "systemd restarts the node despite invalid settings"
-    on 1 journalctl --no-pager -q -u scatter-node | grep -q 'unknown setting .node.zon' \
-        || fail "the journal does not name the invalid setting"
+    until_true "the journal names the invalid setting" \
+        on 1 sh -c "journalctl --no-pager -q -u scatter-node | grep -q 'unknown setting .node.zon'"
 }
 
 check_installed_files() {
@@ -307,10 +308,9 @@ check_installed_files() {
         on 1 systemd-analyze security --no-pager --offline=true --threshold=25 \
             "/usr/lib/systemd/system/scatter-$name.service" | tail -n 1 || fail "scatter-$name is not sandboxed enough"
         on 1 "scatter-$name" --config "/etc/scatter/$name.sample.toml" --print-config >/dev/null
-        on 1 zcat "/usr/share/man/man8/scatter-$name.8.gz" | grep -q 'http.drain_ms' \
-            || fail "scatter-$name has no manual page"
+        on 1 zgrep -q http.drain_ms "/usr/share/man/man8/scatter-$name.8.gz" || fail "scatter-$name has no manual page"
     done
-    on 1 zcat /usr/share/man/man1/scatterctl-put.1.gz | grep -q idempotency || fail "scatterctl put has no manual page"
+    on 1 zgrep -q idempotency /usr/share/man/man1/scatterctl-put.1.gz || fail "scatterctl put has no manual page"
     for name in scatterctl scatter-{node,gateway,admin}; do
         on 1 bash -n "/usr/share/bash-completion/completions/$name"
     done
@@ -372,6 +372,7 @@ node_at() { on 1 scatterctl nodes | awk -v peer="$1" -v field="$2" '$4 == peer {
 has_state() { [ "$(node_at "$1" 2)" = "$2" ]; }
 drain() { on 1 scatterctl drain "$(node_at "$1" 1)" --until-restart --wait --yes >/dev/null; }
 voters() { on 1 scatterctl nodes | awk '/:(leader|follower)/ { print $4 }' | sort | paste -s -d ' '; }
+has_three_voters() { [ "$(voters | wc -w)" = 3 ]; }
 
 # refuses MACHINE MESSAGE COMMAND...: the command must fail with the message, and leave the number of nodes unchanged.
 refuses() {
@@ -438,6 +439,8 @@ voters_stay_on_different_hosts() {
         [ "$(node_at "$peer" 6)" = "host-${peer:8:1}" ] || fail "$peer does not name its host"
     done
     drain 127.0.0.3:7000
+    # The admin server polls each node separately, so it can see the old voter leave before it sees the new one.
+    until_true "the admin server lists three voters" has_three_voters
     [[ $(voters) == "127.0.0.1:7000 127.0.0.2:700"?" 127.0.0.3:7001" ]] || fail "the voters are $(voters)"
 }
 
@@ -471,8 +474,11 @@ remove_nodes() {
     reads 3
 }
 
-backups() { on 3 find /var/backups/scatter -name 'chain-*' -prune -o -name manifest.json -print; }
-has_backup() { [ -n "$(backups)" ]; }
+# Sets `oldest_backup`. The search can fail while a backup is being deleted.
+has_backup() {
+    oldest_backup=$(on 3 find /var/backups/scatter -name 'chain-*' -prune -o -name manifest.json -print \
+        | sort | sed -n 1p) && [ -n "$oldest_backup" ]
+}
 
 # Follows docs/how-to/debian.md.
 configure_backups() {
@@ -501,7 +507,7 @@ TOML
 }
 
 scheduled_backups() {
-    local first unit=/usr/lib/systemd/system/scatter-backup override=/etc/systemd/system/scatter-backup.timer.d
+    local unit=/usr/lib/systemd/system/scatter-backup override=/etc/systemd/system/scatter-backup.timer.d
     on 3 systemd-analyze verify --man=no $unit.{service,timer} || fail "the backup units are invalid"
     on 3 systemd-analyze security --no-pager --offline=true --threshold=25 $unit.service | tail -n 1 \
         || fail "scatter-backup is not sandboxed enough"
@@ -517,8 +523,7 @@ scheduled_backups() {
         | on 3 sh -c "cat >$override/override.conf"
     on 3 systemctl enable --quiet --now scatter-backup.timer
     until_true "the timer has taken a backup" has_backup
-    first=$(backups | sort | head -n 1)
-    until_true "a newer backup has replaced the first" on 3 test ! -e "$first"
+    until_true "a newer backup has replaced the first" on 3 test ! -e "$oldest_backup"
 }
 
 has_restore_point() { [[ $(on 1 scatterctl doctor 2>&1) == *'Last restore point: '* ]]; }
