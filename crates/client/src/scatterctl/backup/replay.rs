@@ -103,7 +103,7 @@ impl RestorePoint {
         mut visit: impl FnMut(Row) -> Result<bool, Failure>,
     ) -> Result<bool, Failure> {
         let (selections, mut path) = ([Selection { from: key.bytes().to_vec(), to: Vec::new() }], self.path()?);
-        let earlier = path.iter().position(|name| name.time.is_some_and(|time| time < since));
+        let earlier = first_complete_before(&path, since);
         path.truncate(earlier.unwrap_or(path.len()));
         let is_done = std::cell::Cell::new(false);
         let mut visit = |row: Row| {
@@ -217,4 +217,23 @@ pub(super) fn batches(
         Ok(Some(selection.apply(writes).map_err(error)?).filter(|writes| !writes.is_empty()))
     };
     Ok(std::iter::from_fn(move || next().transpose()))
+}
+
+/// Returns the index of the newest file that was complete before `since`. A restore point's own files do not qualify,
+/// because their changes can arrive after its time.
+fn first_complete_before(newest_first: &[Name], since: Moment) -> Option<usize> {
+    let is_earlier_point = |at: &usize| newest_first[*at].time.is_some_and(|time| time < since);
+    (0..newest_first.len()).filter(is_earlier_point).nth(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_the_last_earlier_restore_point_are_still_read() {
+        let path = [Some(30), Some(20), None, Some(10)].map(|ms| Name { time: ms.map(Moment), ..Name::default() });
+        let found = [31, 21, 20].map(|since| first_complete_before(&path, Moment(since)));
+        assert_eq!(found, [Some(1), Some(3), None]);
+    }
 }
