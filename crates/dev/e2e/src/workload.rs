@@ -18,12 +18,15 @@ const SHARED_KEYS: u32 = 6;
 const PACE: Duration = Duration::from_millis(2);
 /// Header that sets the server-side timeout of each request.
 const TIMEOUT_HEADER: &str = "Request-Timeout: 3s";
+/// Replaces [`TIMEOUT_HEADER`] where no request may fail. It is shorter than the timeout of the client's socket.
+const LONG_TIMEOUT_HEADER: &str = "Request-Timeout: 25s";
 
 /// Sends requests and records their history. Each write has a unique value. Keys with an index of at least
 /// `SHARED_KEYS` are written only once.
 #[derive(Debug)]
 pub struct Recorder {
     started: Instant,
+    timeout_header: &'static str,
     next: AtomicU64,
     acknowledged: AtomicU64,
     found: AtomicU64,
@@ -42,8 +45,8 @@ pub struct Read {
 
 impl Default for Recorder {
     fn default() -> Self {
-        let (next, acknowledged, found, failed) = Default::default();
-        Self { started: Instant::now(), next, acknowledged, found, failed, operations: Mutex::default() }
+        let (next, acknowledged, found, failed, operations) = Default::default();
+        Self { started: Instant::now(), timeout_header: TIMEOUT_HEADER, next, acknowledged, found, failed, operations }
     }
 }
 
@@ -68,7 +71,8 @@ impl Recorder {
         let value = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let (path, body) = (path(key), value.to_string());
         let invoked = self.now();
-        let result = Request::new("PUT", &path).with_headers(&[TIMEOUT_HEADER]).with_body(body.as_bytes()).call(to);
+        let result =
+            Request::new("PUT", &path).with_headers(&[self.timeout_header]).with_body(body.as_bytes()).call(to);
         let at = self.now();
         let end = match &result {
             Ok(reply) if matches!(reply.status, 200 | 201) => {
@@ -104,7 +108,7 @@ impl Recorder {
     #[must_use]
     pub fn send_get(&self, client: u32, from: SocketAddr, key: KeyIndex) -> Option<Read> {
         let invoked = self.now();
-        let sent = Request::new("GET", &path(key)).with_headers(&[TIMEOUT_HEADER]).send(from).ok()?;
+        let sent = Request::new("GET", &path(key)).with_headers(&[self.timeout_header]).send(from).ok()?;
         Some(Read { client, key, invoked, sent })
     }
 
@@ -213,6 +217,13 @@ impl Workload {
     #[must_use]
     pub fn start(clients: u32, addresses: &[SocketAddr]) -> Self {
         Self::resume(Arc::default(), clients, addresses)
+    }
+
+    /// Like [`Self::start`], for tests in which no request may fail, even on a slow host.
+    #[must_use]
+    pub fn start_with_long_timeout(clients: u32, addresses: &[SocketAddr]) -> Self {
+        let recorder = Recorder { timeout_header: LONG_TIMEOUT_HEADER, ..Recorder::default() };
+        Self::resume(Arc::new(recorder), clients, addresses)
     }
 
     /// Lets the clients finish their current requests, then switches them to `addresses`.

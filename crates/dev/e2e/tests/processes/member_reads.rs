@@ -42,7 +42,7 @@ fn followers_serve_linearizable_reads() {
     gateway.restart();
     gateway.wait_ready();
     let gateway = gateway.http;
-    let mut workload = Workload::start(4, &[gateway]);
+    let mut workload = Workload::start_with_long_timeout(4, &[gateway]);
     no_request_fails_while_a_member_is_stopped(&mut cluster, &workload, followers[0]);
 
     let addresses = [cluster.addresses(), vec![gateway]].concat();

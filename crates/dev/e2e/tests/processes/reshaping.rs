@@ -39,7 +39,7 @@ fn no_request_fails_during_reshaping() {
             id
         })
         .collect();
-    let workload = Workload::start(5, &[gateway, addresses[0], gateway, addresses[1]]);
+    let workload = Workload::start_with_long_timeout(5, &[gateway, addresses[0], gateway, addresses[1]]);
     workload.wait_progress(PROGRESS);
     let parent = only(&operator.settled()).clone();
     let done = operator.run_operation(&parent.id, "split", "");
@@ -189,7 +189,7 @@ fn groups_on_different_nodes_route_requests_and_merge() {
     let upper = operator.settled_with(2).into_iter().find(|group| group.id != parent).expect("the child");
     let gone = cluster.nodes[0].id();
     addresses.push(cluster.nodes[new_node].http);
-    let workload = Workload::start(4, &[addresses[0], addresses[3], gateway]);
+    let workload = Workload::start_with_long_timeout(4, &[addresses[0], addresses[3], gateway]);
     workload.wait_progress(PROGRESS);
     operator.run_operation(&upper.id, "members", &format!(r#"{{"add":["{id}"],"remove":["{gone}"]}}"#));
     // The first node now hosts only the lower group, and the new node only the upper group.

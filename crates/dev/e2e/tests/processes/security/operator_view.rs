@@ -37,9 +37,11 @@ fn operator_sees_the_usage_refusals_and_sessions_of_a_team() {
 
     // The admin server finds a prefix that has no entry of its own.
     run(&mut cluster, 0, "scatterctl put ns-shop/a b");
-    reload(&mut cluster, || drop(add_user(&security, "another", "", "")));
-    let admin = admin(&mut cluster).http;
+    let (admin, mut users) = (admin(&mut cluster).http, 0);
     wait::until_true("the namespace is measured", || {
+        // A changed auth file starts the next search early. The first search can get a count from before the put.
+        users += 1;
+        reload(&mut cluster, || drop(add_user(&security, &format!("user-{users}"), "", "")));
         http::metric(admin, "scatter_team_keys{team=\"ns-shop/\"}") == Some(1)
     });
     assert_eq!(http::metric(admin, "scatter_team_quota_keys{team=\"search/\"}"), Some(3));

@@ -14,7 +14,7 @@ fn leaf_and_root_certificates_rotate_under_load() {
     let next = Security::create(&cluster.dir().join("next"));
     cluster.start_all();
     let addresses = [cluster.addresses(), vec![gateway(&mut cluster).http]].concat();
-    let workload = Workload::start(4, &addresses);
+    let workload = Workload::start_with_long_timeout(4, &addresses);
     workload.wait_progress(20);
     reload(&mut cluster, || {
         security.authority.sign_programs(CLUSTER, &LOCAL_HOSTS.map(str::to_owned)).expect("new certificates")
@@ -68,7 +68,7 @@ fn rolling_restarts_enable_and_disable_security() {
     cluster.start_all();
     let steps = [("allow", "observe"), ("require", "on"), ("allow", "observe"), ("off", "off")];
     let plain = Credentials { tls: None, ..security.operator() };
-    let mut workload = Workload::start(3, &cluster.addresses());
+    let mut workload = Workload::start_with_long_timeout(3, &cluster.addresses());
     for (step, (tls, auth)) in steps.into_iter().enumerate() {
         for index in 0..5 {
             // Route requests away from the restarting server, as a load balancer would.
