@@ -86,6 +86,8 @@ async fn chains_of_one_cluster_are_joined_and_their_gaps_named() {
     setup.follow_once("t").await;
     assert_eq!(versions(&setup, "t users/1").await, [400, 200, 7]);
     setup.expect(0, "backup history t users/1", "the backup has a gap from").await;
+    // The second chain starts with version 7, as if the cluster had lost version 200.
+    assert_eq!(versions(&setup, "t users/1 --version 200").await, [200]);
 
     setup.mock.lock().cluster = "second";
     setup.follow_once("t").await;

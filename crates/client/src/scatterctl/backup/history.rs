@@ -6,7 +6,7 @@ use super::replay::RestorePoint;
 use super::sorter::Row;
 use super::store::Store;
 use super::temporary_error;
-use super::timeline::Timeline;
+use super::timeline::{Coverage, Timeline};
 use crate::error::{Exit, Failure};
 use crate::escape;
 use crate::keys::printable;
@@ -101,22 +101,25 @@ pub(super) async fn history(output: &Output, options: History) -> Result<(), Fai
     }
     let mut versions = Versions::new(options.limit.into()).map_err(temporary_error)?;
     let mut covered: Option<(Moment, Moment)> = None;
-    for (chain, first, last) in timeline.chains_between(from, to)? {
-        if let Some((start, _)) = covered.filter(|(start, _)| last < *start) {
-            print_stderr(&format!("warning: the backup has a gap from {last} to {start}, which may hide changes"));
-        }
+    let (Coverage { chains, gaps }, mut searched_from) = (timeline.coverage(from, to)?, from);
+    for (chain, first, last) in chains {
         covered = Some(covered.map_or((first, last), |(start, end)| (start.min(first), end)));
         let visit = |row: Row| {
-            // No earlier change can have the wanted version.
+            // No earlier change of this chain can have the wanted version. An older chain can, if the write was lost.
             let is_passed = options.version.is_some_and(|wanted| row.version <= wanted);
             if options.version.is_none_or(|wanted| row.version == wanted) && (from..=to).contains(&time_of(&row)) {
                 versions.add(row).map_err(temporary_error)?;
             }
             Ok(is_passed || versions.has_more)
         };
-        if RestorePoint::open((chain, last)).await?.read_key_backwards(&key, from, visit).await? {
+        RestorePoint::open((chain, last)).await?.read_key_backwards(&key, from, visit).await?;
+        if versions.has_more || (options.version.is_some() && !versions.entries.is_empty()) {
+            searched_from = first;
             break;
         }
+    }
+    for (start, end) in gaps.into_iter().filter(|(_, end)| searched_from < *end) {
+        print_stderr(&format!("warning: the backup has a gap from {start} to {end}, which may hide changes"));
     }
     let period = covered.map(|(start, end)| format!("from {} to {}", start.max(from), end.min(to))).unwrap_or_default();
     if versions.entries.is_empty() {

@@ -4,7 +4,7 @@ use super::chain::Files;
 use super::change_file::{self, Name, Point};
 use super::data_file::{self, MAX_BYTES, Selection};
 use super::manifest::{self, Defect, FileEntry, Manifest, Summary, Time};
-use super::moment::Moment;
+use super::moment::{CLOCK_TOLERANCE, Moment};
 use super::sorter::{MAX_BUFFER_BYTES, Row, Run, Sorter};
 use super::store::Store;
 use super::{catalog, error, joined, temporary_error};
@@ -94,14 +94,14 @@ impl RestorePoint {
     }
 
     /// Visits the rows of one key, from the newest files to the full backup, and omits the files that were complete
-    /// before `since`. Stops soon after `visit` has returned true, and then returns true. The visited rows always
-    /// include all versions above the lowest of them.
+    /// before `since`. Stops soon after `visit` has returned true. The visited rows always include all versions above
+    /// the lowest of them.
     pub(super) async fn read_key_backwards(
         &self,
         key: &Key,
         since: Moment,
         mut visit: impl FnMut(Row) -> Result<bool, Failure>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<(), Failure> {
         let (selections, mut path) = ([Selection { from: key.bytes().to_vec(), to: Vec::new() }], self.path()?);
         let earlier = first_complete_before(&path, since);
         path.truncate(earlier.unwrap_or(path.len()));
@@ -115,7 +115,7 @@ impl RestorePoint {
         for files in path.chunks(FILES_PER_STEP) {
             self.read_changes(files, (0, u64::MAX), &selections, &mut visit).await?;
             if is_done.get() {
-                return Ok(true);
+                return Ok(());
             }
         }
         if earlier.is_none() {
@@ -123,7 +123,7 @@ impl RestorePoint {
             let files = self.manifest.files.iter().filter(|file| file.first <= position && position <= file.last);
             self.read_data(files, &selections, &mut visit).await?;
         }
-        Ok(is_done.get())
+        Ok(())
     }
 
     /// Returns the restore point's change files, newest first.
@@ -220,9 +220,9 @@ pub(super) fn batches(
 }
 
 /// Returns the index of the newest file that was complete before `since`. A restore point's own files do not qualify,
-/// because their changes can arrive after its time.
+/// because their changes can arrive after its time. The follower's clock can also have gone back before that time.
 fn first_complete_before(newest_first: &[Name], since: Moment) -> Option<usize> {
-    let is_earlier_point = |at: &usize| newest_first[*at].time.is_some_and(|time| time < since);
+    let is_earlier_point = |at: &usize| newest_first[*at].time.is_some_and(|time| since.since(time) > CLOCK_TOLERANCE);
     (0..newest_first.len()).filter(is_earlier_point).nth(1)
 }
 
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn files_of_the_last_earlier_restore_point_are_still_read() {
         let path = [Some(30), Some(20), None, Some(10)].map(|ms| Name { time: ms.map(Moment), ..Name::default() });
-        let found = [31, 21, 20].map(|since| first_complete_before(&path, Moment(since)));
+        let found = [60_031, 60_021, 60_020].map(|since| first_complete_before(&path, Moment(since)));
         assert_eq!(found, [Some(1), Some(3), None]);
     }
 }

@@ -24,6 +24,14 @@ pub(super) enum Side {
     After,
 }
 
+/// What a source holds of a period.
+pub(super) struct Coverage {
+    /// The overlapping chains, each with its first and last intact restore point. The chain that ends last comes first.
+    pub(super) chains: Vec<(Store, Moment, Moment)>,
+    /// The start and end of each overlapping gap between two chains of their cluster.
+    pub(super) gaps: Vec<(Moment, Moment)>,
+}
+
 /// The chains of a source, and the full backups next to them.
 pub(super) struct Timeline {
     source: Store,
@@ -149,9 +157,8 @@ impl Timeline {
         Ok((chain.store.clone(), point))
     }
 
-    /// Returns the chains that overlap a period, each with its first and last intact restore point. The chain that ends
-    /// last comes first. Fails unless the chains are of one cluster.
-    pub(super) fn chains_between(&self, from: Moment, to: Moment) -> Result<Vec<(Store, Moment, Moment)>, Failure> {
+    /// Fails unless the chains that overlap the period are of one cluster.
+    pub(super) fn coverage(&self, from: Moment, to: Moment) -> Result<Coverage, Failure> {
         let periods = self.chains.iter().filter_map(|chain| Some((chain, chain.period()?)));
         let mut found = Vec::from_iter(periods.filter(|(_, (first, last))| *first <= to && from <= *last));
         found.sort_by_key(|(_, (_, last))| std::cmp::Reverse(*last));
@@ -162,7 +169,21 @@ impl Timeline {
         if let Some(doubt) = self.doubt().filter(|_| found.iter().any(|(other, _)| other.is_foreign_to(newest))) {
             return Err(error(format!("{doubt}; name the chain to use, or a period of one cluster")));
         }
-        Ok(found.into_iter().map(|(chain, (first, last))| (chain.store.clone(), first, last)).collect())
+        let gaps = self.gaps(newest).filter(|(start, end)| *start < to && from < *end).collect();
+        let chains = found.into_iter().map(|(chain, (first, last))| (chain.store.clone(), first, last)).collect();
+        Ok(Coverage { chains, gaps })
+    }
+
+    /// Returns the gaps between the chains that are of the same cluster as `chain`, oldest first.
+    fn gaps(&self, chain: &Chain) -> impl Iterator<Item = (Moment, Moment)> + use<> {
+        let related = self.chains.iter().filter(|other| !other.is_foreign_to(chain));
+        let (mut periods, mut covered_until) = (Vec::from_iter(related.filter_map(Chain::period)), None);
+        periods.sort_unstable();
+        periods.into_iter().filter_map(move |(first, last)| {
+            let start = covered_until.filter(|until| *until < first);
+            covered_until = covered_until.max(Some(last));
+            Some((start?, first))
+        })
     }
 
     fn covers(&self, chain: &Chain, time: Moment, side: Side) -> bool {
@@ -218,6 +239,18 @@ mod tests {
             let chosen = timeline.choose(when, side);
             let text = chosen.map_or_else(|it| it.text, |(chain, time)| format!("{chain} at {}", time.0 / 1000));
             assert!(text.contains(expected), "{when:?}: {text}");
+        }
+    }
+
+    #[test]
+    fn period_that_starts_or_ends_in_a_gap_has_that_gap() {
+        let chains = [[10, 40], [20, 30], [50, 60], [70, 80]].map(|times| Chain::example("a", &times)).into();
+        let timeline = Timeline { source: Store::Folder("t".into()), chains, backups: Vec::new() };
+        for (from, to, expected) in
+            [(0, 99, &[(40, 50), (60, 70)][..]), (45, 55, &[(40, 50)]), (55, 65, &[(60, 70)]), (50, 60, &[])]
+        {
+            let gaps = timeline.coverage(Moment(from * 1000), Moment(to * 1000)).map_err(|it| it.text).unwrap().gaps;
+            assert_eq!(Vec::from_iter(gaps.iter().map(|(start, end)| (start.0 / 1000, end.0 / 1000))), expected);
         }
     }
 
