@@ -118,8 +118,11 @@ impl World {
     /// Returns true if a group has no good copy for a reason that the nodes could not prevent.
     fn has_excused_loss(&self, group: GroupId) -> bool {
         let (now, before) = (self.shape(group), self.damage.shapes.get(&group));
-        let damaged = || now.voters.iter().filter(|node| !now.intact.contains(node));
-        if damaged().next().is_none() {
+        // A failed check also quarantines the intact groups that have since split off the damaged one.
+        let has_failed_check = |node: NodeId| self.process_of(node).is_some_and(|it| it.applier.is_diverged(group));
+        let (good, damaged): (Vec<NodeId>, Vec<NodeId>) =
+            now.voters.iter().partition(|node| now.intact.contains(node) && !has_failed_check(**node));
+        if damaged.is_empty() {
             return false;
         }
         let has_lost_good_disk = before.is_some_and(|before| before.intact.iter().any(|node| self.is_lost(*node)));
@@ -131,16 +134,17 @@ impl World {
         }
         // An intact voter is no good copy if it needs entries that no damaged voter has. A voluntary truncation
         // after the detection is no excuse, unless a fault has destroyed a copy that could have sent a snapshot.
-        let truncated = damaged().filter_map(|node| {
+        let truncated = damaged.iter().filter_map(|node| {
             let slot = self.hosts[self.directory[node]].disk.log.replicas.get(&group)?.truncated;
             let excused = self.damage.excused_truncations.get(&(*node, group)).filter(|_| !has_lost_good_disk);
             Some(excused.map_or(slot, |excused| slot.min(*excused)))
         });
         let truncated = truncated.min().unwrap_or_default();
-        now.intact.iter().all(|node| {
+        let lags = |node: &NodeId| {
             let status = self.process_of(*node).and_then(|process| status_of(&process.node, group));
             status.is_some_and(|status| status.decided.max(Slot(1)) < truncated)
-        })
+        };
+        !good.is_empty() && good.iter().all(lags)
     }
 
     /// Ends the run after an excused loss. Any other loss violates I122.
