@@ -153,7 +153,7 @@ def summarize(jobs: list[Job], began: float) -> None:
     for job in sorted((job for job in jobs if job.process), key=lambda job: job.failed):
         if job.failed and (panic := job.first_panic()):
             print(f"== ci: first panic of {job.step.name} ==", *panic, sep="\n")
-        if count := job.step.closing_lines or job.failed * FAILURE_LINES:
+        if count := job.step.closing_lines or (FAILURE_LINES if job.failed else 0):
             print(f"== ci: closing lines of {job.step.name} ==", *job.output()[-count:], sep="\n")
     failed = [job.step.name for job in jobs if job.failed]
     verdict = f"FAILED ({', '.join(failed)})" if failed else "PASSED"

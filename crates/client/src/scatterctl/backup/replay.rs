@@ -219,8 +219,10 @@ pub(super) fn batches(
     Ok(std::iter::from_fn(move || next().transpose()))
 }
 
-/// Returns the index of the newest file that was complete before `since`. A restore point's own files do not qualify,
-/// because their changes can arrive after its time. The follower's clock can also have gone back before that time.
+/// Returns the index of the newest file that is certain to have been complete before `since`.
+///
+/// A restore point's files can hold changes that arrived after its time, so only the next restore point proves that
+/// they were complete. The margin of [`CLOCK_TOLERANCE`] covers a backward step of the follower's clock.
 fn first_complete_before(newest_first: &[Name], since: Moment) -> Option<usize> {
     let is_earlier_point = |at: &usize| newest_first[*at].time.is_some_and(|time| since.since(time) > CLOCK_TOLERANCE);
     (0..newest_first.len()).filter(is_earlier_point).nth(1)

@@ -24,7 +24,7 @@ pub(super) enum Side {
     After,
 }
 
-/// What a source holds of a period.
+/// The chains and gaps that overlap a period.
 pub(super) struct Coverage {
     /// The overlapping chains, each with its first and last intact restore point. The chain that ends last comes first.
     pub(super) chains: Vec<(Store, Moment, Moment)>,
@@ -157,7 +157,7 @@ impl Timeline {
         Ok((chain.store.clone(), point))
     }
 
-    /// Fails unless the chains that overlap the period are of one cluster.
+    /// Returns the coverage of a period. Fails unless its chains are of one cluster.
     pub(super) fn coverage(&self, from: Moment, to: Moment) -> Result<Coverage, Failure> {
         let periods = self.chains.iter().filter_map(|chain| Some((chain, chain.period()?)));
         let mut found = Vec::from_iter(periods.filter(|(_, (first, last))| *first <= to && from <= *last));
