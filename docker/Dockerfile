@@ -5,7 +5,7 @@
 # Targets: node, gateway, admin, ctl and setup. Only compose.yaml needs setup.
 
 # Build image: Debian with Rust and a C++ compiler. Its C library must not be newer than that of the images below.
-ARG RUST_IMAGE=docker.io/library/rust:1.95-bookworm
+ARG RUST_IMAGE=docker.io/library/rust:1.100-bookworm
 # Base image of the programs: C and C++ libraries, no shell.
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13:nonroot
 # Base image of scatter-setup, which needs a shell.

@@ -257,24 +257,23 @@ find_go() { golang go; }
 find_golangci-lint() { golang golangci-lint; }
 
 # The format of profiles changes with LLVM's major version, so the tool must have that of rustc.
-find_llvm-profdata() (
-    version=22.1.2
-    prefix=$cache/llvm-tools-$version
+find_llvm-profdata() {
+    local wanted libraries path
     wanted=$(rustc --version --verbose | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
     libraries=$(rustc --print target-libdir)
-    for path in "${libraries%/*}/bin/llvm-profdata" "llvm-profdata-$wanted" llvm-profdata; do
+    local component=${libraries%/*}/bin/llvm-profdata
+    for path in "$component" "llvm-profdata-$wanted" llvm-profdata; do
         if [[ $("$path" --version 2>/dev/null) = *"LLVM version $wanted."* ]]; then
             on_path "$path"
             return
         fi
     done
-    [ "${version%%.*}" = "$wanted" ] \
-        || fail "rustc needs llvm-profdata of LLVM $wanted, not $version; run \`rustup component add llvm-tools\`"
-    [ -e "$prefix/complete" ] || command -v micromamba >/dev/null \
-        || fail "llvm-profdata of LLVM $wanted is missing; run \`rustup component add llvm-tools\`"
-    environment "$prefix" "llvm-tools=$version"
-    echo "$prefix/bin/llvm-profdata"
-)
+    if command -v rustup >/dev/null; then
+        say "adding to the Rust toolchain: llvm-tools"
+        rustup component add llvm-tools >&2 && on_path "$component" && return
+    fi
+    fail "rustc needs llvm-profdata of LLVM $wanted; run \`rustup component add llvm-tools\`"
+}
 
 find_actionlint() { conda actionlint=1.7.12 actionlint; }
 

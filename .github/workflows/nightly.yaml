@@ -21,7 +21,7 @@ jobs:
           - make nightly PARTS="advisories fuzz"
     # The scripts install Debian's packages, and the tests need root for namespaces and loop devices.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev --volume /var/lib/containers
     env:
       CI_BUDGET_MINUTES: "300"

@@ -17,7 +17,6 @@ use scatter_service::http::Lease;
 use scatter_service::http::events::{HEADERS, HEARTBEAT, HEARTBEAT_INTERVAL, last_event};
 use scatter_service::problem::Kind;
 use scatter_service::{Problem, Shutdown};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -68,7 +67,7 @@ pub(crate) async fn events(
                 Some((Ok(last_event("refused", Some(&id), &refusal.into())), None))
             }
             next = listener.next() => Some(match next {
-                Ok(bytes) => (Ok::<_, Infallible>(bytes), Some((listener, caller.refreshed()))),
+                Ok(bytes) => (Ok::<_, !>(bytes), Some((listener, caller.refreshed()))),
                 Err(problem) => (Ok(last_event("closed", Some(&id), &problem)), None),
             }),
         }

@@ -47,7 +47,7 @@ pub fn decode(raw: &str) -> Option<Bytes> {
     let raw = raw.as_bytes();
     if !raw.contains(&b'%') {
         // `SmallVec` puts a short key and its reference count in a single allocation.
-        return Some(Bytes::from_owner(SmallVec::<[u8; 64]>::from_slice(raw)));
+        return Some(Bytes::from_owner(SmallVec::<u8, 64>::from(raw)));
     }
     let mut bytes = Vec::with_capacity(raw.len());
     let mut rest = raw.iter();

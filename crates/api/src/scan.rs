@@ -23,7 +23,6 @@ use scatter_protocol::scan::{Rows, Scan};
 use scatter_protocol::types::Version;
 use scatter_service::http::{Body, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES};
 use scatter_service::{Kind, Problem, Shutdown};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -212,7 +211,7 @@ impl<B: Backend> ActiveScan<B> {
             };
             Some((lines, (scan, rest, shutdown)))
         });
-        Body::stream(axum::body::Body::from_stream(stream::iter([first]).chain(pages).map(Ok::<_, Infallible>)))
+        Body::stream(axum::body::Body::from_stream(stream::iter([first]).chain(pages).map(Ok::<_, !>)))
     }
 }
 

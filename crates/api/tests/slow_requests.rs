@@ -15,7 +15,6 @@ use scatter_auth::{Auth, Caller};
 use scatter_service::http::{Body, CommonHandler, HttpSettings};
 use scatter_service::{Program, Shutdown};
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +73,7 @@ impl Server {
     async fn upload(&self, pieces: usize) -> u16 {
         let frames = stream::iter(0..PIECES).then(move |nth| async move {
             sleep(if nth < pieces { Duration::from_millis(1) } else { Duration::from_secs(3600) }).await;
-            Ok::<_, Infallible>(Frame::data(Bytes::from_static(PIECE)))
+            Ok::<_, !>(Frame::data(Bytes::from_static(PIECE)))
         });
         let request = Request::put("/v1/kv/up").body(StreamBody::new(Box::pin(frames))).unwrap();
         let status = self.api.respond(request, client(1)).await.status();

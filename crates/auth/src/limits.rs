@@ -91,7 +91,7 @@ impl Accounts {
         // Anonymous clients have one account per address.
         let user = name.split(" at ").next().filter(|user| *user == ANYONE).unwrap_or(name);
         let open = || {
-            Ok::<_, std::convert::Infallible>(Arc::new(Account {
+            Ok::<_, !>(Arc::new(Account {
                 name: name.to_owned(),
                 limits,
                 opened: Instant::now(),

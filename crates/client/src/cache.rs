@@ -153,7 +153,7 @@ impl Table {
         let excess = self.groups.len().saturating_sub(capacity);
         if excess > 0 {
             let evictable: Vec<GroupId> = self.groups.keys().filter(|group| !keep.contains(group)).copied().collect();
-            for group in evictable.choose_multiple(&mut rand::rng(), excess + capacity / EVICTION_DIVISOR) {
+            for group in evictable.sample(&mut rand::rng(), excess + capacity / EVICTION_DIVISOR) {
                 self.groups.remove(group);
             }
         }

@@ -17,7 +17,7 @@
 //!
 //! The router is pure: the caller supplies the time and the randomness.
 
-use rand::Rng;
+use rand::RngExt;
 use scatter_protocol::group::{Descriptor, Role};
 use scatter_protocol::ring::routing::is_leader_sample;
 use scatter_protocol::types::{GroupId, NodeId};
@@ -87,7 +87,7 @@ impl ReadRouter {
     }
 
     /// Returns the voter for the next read, which may be the leader, or `None` if no leader is known.
-    pub(crate) fn choose(&mut self, route: &Descriptor, now: Instant, rng: &mut impl Rng) -> Option<NodeId> {
+    pub(crate) fn choose(&mut self, route: &Descriptor, now: Instant, rng: &mut impl RngExt) -> Option<NodeId> {
         self.sweep(now, rng);
         let is_hot = self.hot.get(&route.group).is_some_and(|until| now < *until);
         let prefers_zone = self.zone.is_some() && !self.leased.contains(&route.group);
@@ -96,7 +96,7 @@ impl ReadRouter {
         }
         let voters = route.configuration.members.iter().filter(|member| member.role == Role::Voter);
         let usable = |node: &NodeId| route.leader == Some(*node) || !self.avoids(*node, route.group, now);
-        let mut candidates: SmallVec<[NodeId; 8]> = voters.map(|member| member.node).filter(usable).collect();
+        let mut candidates: SmallVec<NodeId, 8> = voters.map(|member| member.node).filter(usable).collect();
         let is_near = |node: &NodeId| self.zones.get(node) == self.zone.as_ref();
         if prefers_zone && candidates.iter().any(is_near) {
             self.zone_reads = self.zone_reads.wrapping_add(1);
@@ -111,7 +111,7 @@ impl ReadRouter {
         self.less_busy_of_two(&candidates, rng).or(route.leader)
     }
 
-    fn less_busy_of_two(&self, candidates: &[NodeId], rng: &mut impl Rng) -> Option<NodeId> {
+    fn less_busy_of_two(&self, candidates: &[NodeId], rng: &mut impl RngExt) -> Option<NodeId> {
         let count = candidates.len();
         if count < 2 {
             return candidates.first().copied();
@@ -166,7 +166,7 @@ impl ReadRouter {
         [None, Some(group)].iter().any(|scope| self.avoided.get(&(node, *scope)).is_some_and(|until| now < *until))
     }
 
-    fn sweep(&mut self, now: Instant, rng: &mut impl Rng) {
+    fn sweep(&mut self, now: Instant, rng: &mut impl RngExt) {
         if self.sweep_at.is_none_or(|at| at <= now) {
             self.sweep_at = Some(now + AVOID_DURATION);
             self.preferred = rng.random();

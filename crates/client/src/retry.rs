@@ -101,7 +101,7 @@ struct OpenCall {
 }
 
 /// The attempts of a request that are waiting for a reply. Most requests have only one, which is stored inline.
-type OpenCalls = SmallVec<[OpenCall; 1]>;
+type OpenCalls = SmallVec<OpenCall, 1>;
 
 enum Event {
     AttemptEnded(Target, Result<ReplyBody, CallError>),

@@ -297,5 +297,5 @@ impl Shared {
 
 /// Returns up to [`SAMPLE_SIZE`] items in random order.
 fn sample<T: Clone>(from: &[T]) -> Vec<T> {
-    from.choose_multiple(&mut rand::rng(), SAMPLE_SIZE).cloned().collect()
+    from.sample(&mut rand::rng(), SAMPLE_SIZE).cloned().collect()
 }

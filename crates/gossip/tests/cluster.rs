@@ -257,8 +257,8 @@ fn converges_after_partition() {
         let groups: Vec<_> = (0..12).map(|index| world.descriptor(index, 12)).collect();
         world.call(0, |gossip, now| gossip.learn_descriptors(now, &groups));
         world.run(SECOND * 10);
-        for index in 0..5 {
-            world.nodes[index].side = 1;
+        for node in &mut world.nodes[..5] {
+            node.side = 1;
         }
         world.run(MINUTE);
         assert!(world.all_see_on_other_side(State::Down), "each side considers the other side down");

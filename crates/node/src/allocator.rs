@@ -14,20 +14,6 @@ const DEFAULT_PURGE_DELAY_MS: c_long = 1000;
 unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_option_set(option: c_int, value: c_long);
-    safe fn mi_good_size(size: usize) -> usize;
-}
-
-/// Returns true if mimalloc was built without the flags in `.cargo/config.toml`, as by `cargo install --git`.
-fn has_large_pages() -> bool {
-    // This size has a class of 160 KiB. Without classes it is rounded to pages of the OS: 132, 144 or 192 KiB.
-    mi_good_size(132 << 10) == 160 << 10
-}
-
-/// Warns if the allocator was built with flags that let its memory grow.
-pub(crate) fn warn_of_large_pages() {
-    if has_large_pages() {
-        tracing::warn!("this build retains memory with large values; build with CFLAGS=-DMI_ENABLE_LARGE_PAGES=0");
-    }
 }
 
 /// Sets the delay after which freed memory is returned to the OS, unless `MIMALLOC_PURGE_DELAY` overrides it.
@@ -41,9 +27,17 @@ pub(crate) fn set_purge_delay(milliseconds: usize) {
 mod tests {
     use super::*;
 
+    // SAFETY: the signature matches mimalloc.h, and the function takes only an integer.
+    unsafe extern "C" {
+        safe fn mi_good_size(size: usize) -> usize;
+    }
+
+    /// With `MI_ENABLE_LARGE_PAGES`, each thread gets a 4 MiB page per size class between 64 and 512 KiB. These pages
+    /// fill over hours, and one cached value keeps a whole page resident.
     #[test]
     fn large_values_have_no_per_thread_size_classes() {
-        assert!(!has_large_pages(), "the flags in .cargo/config.toml have no effect");
+        // This size has a class of 160 KiB. Without classes it is rounded to pages of the OS: 132, 144 or 192 KiB.
+        assert_ne!(mi_good_size(132 << 10), 160 << 10, "mimalloc was built with MI_ENABLE_LARGE_PAGES");
     }
 
     #[test]

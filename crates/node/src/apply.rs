@@ -48,7 +48,7 @@ use scatter_core::txn::Call;
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot};
 use scatter_core::watch::WatchLimits;
 use scatter_wire::{Refusal, ReplyBody};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use snapshot_reader::SnapshotReader;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -179,9 +179,9 @@ fn weight(entries: &[(Slot, Entry)]) -> usize {
 
 /// Splits decided entries into batches of bounded size. Applying a whole backlog in one batch, such as after a restart,
 /// would copy it in memory several times.
-fn split_into_batches(apply: &Apply) -> SmallVec<[Cow<'_, Apply>; 1]> {
+fn split_into_batches(apply: &Apply) -> SmallVec<Cow<'_, Apply>, 1> {
     if weight(&apply.entries) <= MAX_BATCH_BYTES {
-        return smallvec![Cow::Borrowed(apply)];
+        return SmallVec::from([Cow::Borrowed(apply)]);
     }
     let mut runs = SmallVec::new();
     let (mut entries, mut waiting) = (&apply.entries[..], apply.waiting.iter().peekable());
@@ -635,7 +635,7 @@ impl Worker {
             _ => None,
         });
         // Applying one group's entry can also remove the state machines of other local groups.
-        let ended: SmallVec<[GroupId; 2]> = merged.chain([group]).chain(done.moved.iter().copied()).collect();
+        let ended: SmallVec<GroupId, 2> = merged.chain([group]).chain(done.moved.iter().copied()).collect();
         self.publish_results(done, results);
         ended.into_iter().for_each(|group| self.fail_orphaned_waiters(group));
     }

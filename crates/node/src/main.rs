@@ -21,7 +21,6 @@ fn main() -> ExitCode {
         return salvage_command::run(&Vec::from_iter(std::env::args_os().skip(2)));
     }
     scatter_service::process::run(program::PROGRAM, COMMIT, |settings, process| {
-        allocator::warn_of_large_pages();
         allocator::set_purge_delay(MemoryBudget::of(&settings).purge_delay_ms());
         program::run(settings, process)
     })

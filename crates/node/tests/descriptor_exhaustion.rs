@@ -1,7 +1,7 @@
 //! Tests that the log and the store survive file descriptor exhaustion and recover afterwards.
 
 use bytes::Bytes;
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 use scatter_core::durable::Write;
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::store::{Batch, Read, Store, StoreError};

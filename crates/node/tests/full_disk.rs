@@ -4,7 +4,7 @@
 //! every host.
 
 use bytes::Bytes;
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 use scatter_core::durable::Write;
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::store::{Batch, Read, Store, StoreError};

@@ -102,10 +102,10 @@ pub struct CopyProgress {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Hot {
     /// The partitions with at least 5 % of the reads or writes, the hottest first.
-    #[schemars(length(max = "crate::MAX_HOT"))]
+    #[schemars(length(max = crate::MAX_HOT))]
     pub partitions: Vec<HotName>,
     /// The same for the keys that the user may read.
-    #[schemars(length(max = "crate::MAX_HOT"))]
+    #[schemars(length(max = crate::MAX_HOT))]
     pub keys: Vec<HotName>,
 }
 

@@ -59,14 +59,14 @@ pub struct Status {
     /// The nodes to which this node cannot send.
     pub broken_links: Vec<BrokenLink>,
     /// The nodes to which this node cannot forward requests directly.
-    #[schemars(length(max = "crate::MAX_LISTED"))]
+    #[schemars(length(max = crate::MAX_LISTED))]
     pub broken_forwarding: Vec<BrokenLink>,
     /// The elections that the node has started in the last 10 minutes, by group.
     #[serde(default, deserialize_with = "crate::or_unknown")]
-    #[schemars(length(max = "crate::MAX_LISTED"))]
+    #[schemars(length(max = crate::MAX_LISTED))]
     pub elections: Vec<Campaigns>,
     /// The groups whose local replica has known no leader for at least 5 s.
-    #[schemars(length(max = "crate::MAX_LISTED"))]
+    #[schemars(length(max = crate::MAX_LISTED))]
     pub leaderless: Vec<Leaderless>,
     /// Always null, because timeouts follow the round trip. Release 0.4.0 gave advice here.
     pub short_timeouts: Option<ShortTimeouts>,

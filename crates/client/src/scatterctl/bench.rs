@@ -11,7 +11,7 @@ use futures::future::join_all;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use reqwest::Method;
 use scatter_client::{Client, ClientConfig, Key, ReadOptions, WriteOptions};
 use serde_json::{Value, json};

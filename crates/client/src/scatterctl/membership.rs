@@ -65,7 +65,7 @@ fn progress_bar() -> ProgressBar {
 }
 
 /// Updates the progress bar with the applied slot of the slowest new learner, until the future is dropped.
-async fn show_progress(remote: &Remote, group: &str, added: &[String], bar: &ProgressBar) -> std::convert::Infallible {
+async fn show_progress(remote: &Remote, group: &str, added: &[String], bar: &ProgressBar) -> ! {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let request = remote.get(&format!("/v1/groups/{}", encoded(group.as_bytes())));

@@ -79,7 +79,7 @@ pub(super) struct RecentWrites {
 }
 
 /// One half of the cache. It is never iterated, so its order cannot affect determinism.
-type KeyMetaMap = HashMap<SmallVec<[u8; 48]>, Option<KeyMeta>, BuildHasherDefault<KeyHasher>>;
+type KeyMetaMap = HashMap<SmallVec<u8, 48>, Option<KeyMeta>, BuildHasherDefault<KeyHasher>>;
 
 impl RecentWrites {
     /// Returns the cached metadata of `key`. `Some(None)` means that the key is known to be absent.

@@ -36,7 +36,7 @@ const REPLICA: u8 = b'R';
 const INCOMING: u8 = b'S';
 const MERGED: u8 = b'M';
 const HIGHEST_TABLET: u8 = b'N';
-pub(super) const QUARANTINE_KEY: [u8; 1] = [b'Q'];
+pub(super) const QUARANTINE_KEY: [u8; 1] = *b"Q";
 
 /// The length of a data key's prefix, in bytes: the tag byte `T`, the tablet ID and the keyspace byte.
 pub(super) const KEYSPACE_PREFIX: usize = 10;

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The groups that one input affects. A short list needs no allocation.
-pub(super) type Groups = SmallVec<[GroupId; 16]>;
+pub(super) type Groups = SmallVec<GroupId, 16>;
 
 /// The indexed properties of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -53,7 +53,7 @@ impl<'a> Quorum<'a> {
     /// value. With three voters, the result is the median. Returns `None` if no quorum exists.
     pub(crate) fn value<T: Ord + Copy>(&self, of: impl Fn(&Member) -> T) -> Option<T> {
         self.combine(&of, |configuration| {
-            let mut values: SmallVec<[T; 8]> = self.voters(configuration).map(&of).collect();
+            let mut values: SmallVec<T, 8> = self.voters(configuration).map(&of).collect();
             values.sort_unstable_by(|a, b| b.cmp(a));
             values.get(self.needed(configuration) - 1).copied()
         })

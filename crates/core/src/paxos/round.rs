@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 use std::time::Duration;
 
 /// Some members of a group. A list of the usual size needs no allocation.
-pub(super) type Nodes = SmallVec<[NodeId; 8]>;
+pub(super) type Nodes = SmallVec<NodeId, 8>;
 
 /// Returns the timeout after which a round widens to all members.
 pub(crate) fn widen_timeout(config: &Config) -> Duration {
@@ -99,7 +99,7 @@ impl Leading<'_> {
         let trip = |node: NodeId| {
             Some((avoids && cx.degraded.contains(&node), self.leader.peers.get(&node)?.round_trip, node))
         };
-        let mut others: SmallVec<[_; 8]> = configuration.voters().filter_map(|member| trip(member.node)).collect();
+        let mut others: SmallVec<_, 8> = configuration.voters().filter_map(|member| trip(member.node)).collect();
         if self.leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
             return None;
         }

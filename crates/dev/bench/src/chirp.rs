@@ -11,7 +11,7 @@ use futures::{StreamExt as _, stream};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use scatter_testbed::social::{Graph, USERS};
 use tokio::time::{Instant, sleep_until, timeout_at};
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rand::distr::Alphanumeric;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 /// Digits in a key number. The fixed width gives all requests of one kind the same length.
 pub const KEY_DIGITS: usize = 8;

@@ -4,7 +4,7 @@
 
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::collections::BTreeSet;
 
 /// The number of users in the evaluation.

@@ -48,7 +48,7 @@ use clients::Clients;
 use link::Link;
 use log_limiter::LogLimiter;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use scatter_core::message::HelloError;
 use scatter_core::types::{NodeId, Version};
 use scatter_tls::Stream;

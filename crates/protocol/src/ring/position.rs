@@ -73,8 +73,8 @@ impl Key {
     /// Returns the bytes of [`Key::position`]. They need no allocation unless the key is long.
     #[must_use]
     pub fn position_bytes(&self) -> impl Deref<Target = [u8]> + use<> {
-        let mut bytes = SmallVec::<[u8; 128]>::from_slice(&xxh3_64(self.partition()).to_be_bytes());
-        bytes.extend_from_slice(&self.0);
+        let mut bytes = SmallVec::<u8, 128>::from(&xxh3_64(self.partition()).to_be_bytes());
+        bytes.extend_from_slice_copy(&self.0);
         bytes
     }
 

@@ -21,7 +21,6 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use scatter_protocol::admission::Limiter;
 use scatter_tls::Port;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -136,7 +135,7 @@ fn drive<H: Handler>(io: TrackedStream, handler: Arc<H>) -> impl Future<Output =
             let (handler, admission, state, shared) = &*context;
             let current = trace::RequestScope::new(&request);
             let response = pin!(handle_request(&**handler, request, admission, state, shared));
-            Ok::<_, Infallible>(current.run(response).await)
+            Ok::<_, !>(current.run(response).await)
         }
     });
     drive_service(io, service, || false)
@@ -149,7 +148,7 @@ pub(super) async fn drive_service<S>(
     suspends: impl Fn() -> bool,
 ) -> (DriveOutcome, TrackedStream)
 where
-    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Unpin,
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = !> + Unpin,
 {
     let (state, shared) = (Arc::clone(&io.state), Arc::clone(&io.shared));
     state.park.store(false, Ordering::Relaxed);

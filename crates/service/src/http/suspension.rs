@@ -14,7 +14,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use parking_lot::Mutex;
 use scatter_auth::Caller;
-use std::convert::Infallible;
 use std::future::{poll_fn, ready};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -67,7 +66,7 @@ pub(super) fn drive(mut io: TrackedStream, adapter: Arc<dyn Adapter>) -> Driving
                     let mut slot = slot.lock();
                     let response = ready!(slot.as_mut().map_or(Poll::Pending, |it| it.response.as_mut().poll(cx)));
                     *slot = None;
-                    Poll::Ready(Ok::<_, Infallible>(response))
+                    Poll::Ready(Ok::<_, !>(response))
                 })
             });
             let suspends = || match &*current.lock() {

@@ -177,7 +177,7 @@ mod tests {
     use http_body_util::{BodyExt as _, Full, StreamBody};
     use scatter_protocol::admission::Limiter;
 
-    type Item = Result<Frame<Bytes>, std::convert::Infallible>;
+    type Item = Result<Frame<Bytes>, !>;
 
     fn limits() -> BodyLimits {
         let deadline = Instant::now() + Duration::from_secs(60);

@@ -6,7 +6,7 @@ use crate::http::short_value;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::cell::RefCell;
 
 /// The header that carries the request ID in both requests and responses.
@@ -39,8 +39,8 @@ pub(super) fn generate() -> HeaderValue {
 /// Formats a trace ID as a request ID.
 pub(super) fn from_trace_id(trace: u128) -> HeaderValue {
     let mut digits = [0; DIGITS];
-    for (pair, byte) in digits.chunks_exact_mut(2).zip(trace.to_be_bytes()) {
-        pair.copy_from_slice(&[HEXADECIMAL[usize::from(byte >> 4)], HEXADECIMAL[usize::from(byte & 15)]]);
+    for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(trace.to_be_bytes()) {
+        *pair = [HEXADECIMAL[usize::from(byte >> 4)], HEXADECIMAL[usize::from(byte & 15)]];
     }
     short_value(&digits)
 }

@@ -21,7 +21,6 @@ use scatter_protocol::ring::Position;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -180,7 +179,7 @@ impl Cut {
         }
     }
 
-    pub(super) async fn keep_alive(&self, remote: &Remote) -> Infallible {
+    pub(super) async fn keep_alive(&self, remote: &Remote) -> ! {
         let request = || self.request(remote, Method::PUT, &format!("?ttl={}s", self.ttl.get().as_secs()));
         let (pacer, mut has_failed) = (Pacer::new(remote), false);
         loop {

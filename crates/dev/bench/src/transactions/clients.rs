@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
 use super::layout::{AWAY, GROUPS, HOME, Layout};
 use super::ledger::{Ledger, OPENING_BALANCE};

@@ -13,11 +13,11 @@ fn no_acknowledged_write_is_lost_to_kill_9() {
     addresses.push(cluster.start_gateway());
     let workload = Workload::start(5, &addresses);
     workload.wait_progress(PROGRESS);
-    for victim in 0..3 {
-        cluster.nodes[victim].kill();
+    for victim in &mut cluster.nodes[..3] {
+        victim.kill();
         workload.wait_progress(PROGRESS);
-        cluster.nodes[victim].start();
-        cluster.nodes[victim].wait_ready();
+        victim.start();
+        victim.wait_ready();
         workload.wait_progress(PROGRESS);
     }
     let leader = cluster.leader();

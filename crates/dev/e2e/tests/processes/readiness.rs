@@ -34,8 +34,8 @@ fn node_stays_ready_while_one_group_is_available() {
     assert_eq!(ready.status, 200, "{}", ready.text());
 
     // When all of its groups are unavailable, the node becomes unready and lists them.
-    for founder in 0..2 {
-        cluster.nodes[founder].kill();
+    for founder in &mut cluster.nodes[..2] {
+        founder.kill();
     }
     let both = &cluster.nodes[2];
     wait::until_true("the node is unready and lists both groups", || {

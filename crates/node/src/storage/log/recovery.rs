@@ -12,7 +12,7 @@ use super::state::{Checkpoint, Extent, FrameLocation, Replica, Segment, State, d
 use super::{Log, LogError, LogSettings};
 use crate::storage::bad_pages::BadPages;
 use bytes::Bytes;
-use rand::RngCore;
+use rand::Rng;
 use scatter_core::codec::Decode;
 use scatter_core::durable::{Recovered, RecoveredReplica, Write};
 use scatter_core::types::Slot;

@@ -36,7 +36,7 @@ fn keys(from: &impl Read, start: &str, end: &str) -> Vec<String> {
 
 /// Returns incompressible bytes, so that file sizes are predictable.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
-    use rand::{RngCore, SeedableRng, rngs::SmallRng};
+    use rand::{Rng, SeedableRng, rngs::SmallRng};
     let mut bytes = vec![0; length];
     SmallRng::seed_from_u64(seed).fill_bytes(&mut bytes);
     bytes

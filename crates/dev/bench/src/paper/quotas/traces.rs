@@ -31,7 +31,7 @@ impl Traces {
         let posts = graph.authors(SEED).take(users * POSTS_PER_USER).map(|user| (Op::Put, keys[user]));
         let fetched = graph.fetched(SEED).take(users * POSTS_PER_USER * FETCHES_PER_POST);
         let steady: Trace = posts.chain(fetched.map(|user| (Op::Get, keys[user]))).collect();
-        let trending = Vec::from_iter(keys.choose_multiple(&mut rng, TRENDING_USERS).copied());
+        let trending = Vec::from_iter(keys.sample(&mut rng, TRENDING_USERS).copied());
         let mut shifted = steady.to_vec();
         for ((_, key), user) in shifted.iter_mut().step_by(TRENDING_EVERY).zip(trending.iter().cycle()) {
             *key = *user;

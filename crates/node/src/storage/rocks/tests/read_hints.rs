@@ -1,7 +1,7 @@
 //! Prefetches, gaps and the row cache must save work without changing any result.
 
 use super::*;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use scatter_core::group::Lookup;
 use scatter_core::store::ValueHead;
 use std::collections::BTreeMap;
