@@ -56,7 +56,7 @@ pub(crate) fn admit_test() {
     let (thread, program) = (std::thread::current(), std::env::current_exe().unwrap_or_default());
     // A test's thread has the test's name. The names of Tokio's threads contain a hyphen.
     if let Some(test) = thread.name().filter(|name| !name.contains('-'))
-        && program.parent().is_some_and(|dir| dir.ends_with("deps"))
+        && crate::programs::profile_dir(&program).is_some()
     {
         raise_file_limit();
         PERMIT.with(|permit| _ = permit.get_or_init(|| Permit::acquire(is_heavy(&program, test))));
@@ -93,7 +93,7 @@ mod tests {
         for prefix in heavy_prefixes() {
             assert!(prefix.chars().all(|it| it.is_alphanumeric() || "_:".contains(it)), "{prefix}");
         }
-        let program = Path::new("deps/processes-1");
+        let program = Path::new("out/processes-1");
         assert!(is_heavy(program, "power_cut::any") && !is_heavy(program, "startup::any"));
     }
 

@@ -39,13 +39,18 @@ pub fn path(name: &str) -> PathBuf {
     path
 }
 
+/// Returns `<target>/<profile>` if `program` is a test, which Cargo puts into its `build/<package>/<hash>/out`.
+pub(crate) fn profile_dir(program: &Path) -> Option<&Path> {
+    let (out, build) = (program.parent()?, program.ancestors().nth(4)?);
+    build.parent().filter(|_| out.ends_with("out") && build.ends_with("build"))
+}
+
 fn find_or_build() -> PathBuf {
     if let Some(dir) = std::env::var_os("SCATTER_PROGRAMS") {
         return dir.into();
     }
     let test_executable = std::env::current_exe().expect("this test's own path");
-    // <target>/<profile>/deps/<this test>
-    let dir = test_executable.ancestors().nth(2).expect("the profile directory").to_owned();
+    let dir = profile_dir(&test_executable).expect("the profile directory").to_owned();
     once_per_run(&dir, || build(&dir));
     dir
 }
