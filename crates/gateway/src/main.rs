@@ -1,5 +1,6 @@
 //! The `scatter-gateway` binary.
 
+use std::ffi::{c_int, c_long};
 use std::process::ExitCode;
 
 /// Apart from I/O, a gateway spends most of its time on small allocations across many threads, which suit mimalloc.
@@ -10,8 +11,18 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const COMMIT: Option<&str> =
     if cfg!(debug_assertions) { option_env!("SCATTER_COMMIT") } else { option_env!("SCATTER_RELEASE_COMMIT") };
 
+/// The ID of mimalloc's option `mi_option_allow_thp`. A test in the node's `allocator.rs` checks it.
+const ALLOW_THP: c_int = 43;
+
+// SAFETY: the signature matches mimalloc.h. The function takes only integers and ignores unknown options.
+unsafe extern "C" {
+    safe fn mi_option_set(option: c_int, value: c_long);
+}
+
 fn main() -> ExitCode {
     // A gateway holds little data. Partly used huge pages would multiply its resident memory over time.
     scatter_service::process::set_huge_pages_disabled(true);
+    // By default, mimalloc would still return only whole huge pages to the OS.
+    mi_option_set(ALLOW_THP, 1);
     scatter_service::process::run(scatter_gateway::PROGRAM, COMMIT, scatter_gateway::run)
 }

@@ -5,10 +5,19 @@ use std::ffi::{c_int, c_long};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The numeric ID of the option `mi_option_purge_delay`, and the option's default in milliseconds. The mimalloc crate
-/// does not export this ID.
-const PURGE_DELAY: c_int = 15;
-const DEFAULT_PURGE_DELAY_MS: c_long = 1000;
+/// One of mimalloc's options. The mimalloc crate does not export their IDs.
+struct Tunable {
+    id: c_int,
+    default: c_long,
+}
+
+/// `mi_option_purge_delay`, in milliseconds.
+const PURGE_DELAY: Tunable = Tunable { id: 15, default: 1000 };
+/// `mi_option_arena_purge_mult`, which multiplies that delay.
+const PURGE_MULTIPLIER: Tunable = Tunable { id: 24, default: 4 };
+/// `mi_option_allow_thp`. The default purges only whole huge pages, even if the process has turned them off. With 1,
+/// mimalloc purges smaller ranges too.
+const ALLOW_THP: Tunable = Tunable { id: 43, default: 2 };
 
 // SAFETY: the signatures match mimalloc.h. The functions take only integers and ignore unknown options.
 unsafe extern "C" {
@@ -16,10 +25,13 @@ unsafe extern "C" {
     safe fn mi_option_set(option: c_int, value: c_long);
 }
 
-/// Sets the delay after which freed memory is returned to the OS, unless `MIMALLOC_PURGE_DELAY` overrides it.
+/// Sets the delay after which freed memory is returned to the OS. `MIMALLOC_*` variables take precedence.
 pub(crate) fn set_purge_delay(milliseconds: usize) {
-    if mi_option_get(PURGE_DELAY) == DEFAULT_PURGE_DELAY_MS {
-        mi_option_set(PURGE_DELAY, c_long::try_from(milliseconds).unwrap_or(DEFAULT_PURGE_DELAY_MS));
+    let delay = c_long::try_from(milliseconds).unwrap_or(PURGE_DELAY.default);
+    for (option, value) in [(PURGE_DELAY, delay), (PURGE_MULTIPLIER, 1), (ALLOW_THP, 1)] {
+        if mi_option_get(option.id) == option.default {
+            mi_option_set(option.id, value);
+        }
     }
 }
 
@@ -41,9 +53,11 @@ mod tests {
     }
 
     #[test]
-    fn purge_delay_option_number_is_unchanged() {
-        assert_eq!(mi_option_get(PURGE_DELAY), DEFAULT_PURGE_DELAY_MS, "mimalloc's option numbers have changed");
+    fn purge_options_keep_their_ids_and_defaults() {
+        let options = [PURGE_DELAY, PURGE_MULTIPLIER, ALLOW_THP];
+        let values = || options.each_ref().map(|option| mi_option_get(option.id));
+        assert_eq!(values(), options.each_ref().map(|option| option.default), "mimalloc's options have changed");
         set_purge_delay(32);
-        assert_eq!(mi_option_get(PURGE_DELAY), 32);
+        assert_eq!(values(), [32, 1, 1]);
     }
 }

@@ -23,7 +23,7 @@ use crate::storage::bad_pages::{BadPages, is_io_error};
 use crate::storage::directories;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rocksdb::LiveFile;
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::group::{StoreSpan, is_referenced, is_tablet_data};
@@ -210,12 +210,14 @@ impl RocksStore {
         let mut obsolete = metadata_copies::list(&damage.store);
         let Ok(tables) = self.inner.db.live_files() else { return };
         for table in &tables {
-            let (name, _guard) = (table.name.trim_start_matches('/'), damage.changing.lock());
+            let (name, guard) = (table.name.trim_start_matches('/'), damage.changing.lock());
             if !obsolete.remove(name)
                 && let Err(error) = metadata_copies::create(&damage.store, name, table)
             {
                 tracing::debug!(name, %error, "cannot copy the metadata of an SST file");
             }
+            // A waiting repair goes before the next file.
+            MutexGuard::unlock_fair(guard);
         }
         obsolete.iter().for_each(|name| metadata_copies::remove(&damage.store, name));
     }
