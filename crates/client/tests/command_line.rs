@@ -178,6 +178,18 @@ async fn trace_prints_timings() {
 }
 
 #[tokio::test]
+async fn an_idempotency_key_need_not_be_ascii() {
+    let server = Server::start().await;
+    server.has_transactions.store(true, Ordering::Relaxed);
+    for command in [&["put", "a", "b"][..], &["delete", "a"], &["add", "a"]] {
+        server.next(400, "", r#"{"type":"urn:scatter:problem:malformed"}"#);
+        let key = format!("café-{}", command[0]);
+        let run = server.run(&[command, &["--idempotency-key", &key]].concat(), b"").await;
+        assert!(has(&server.last(), "idempotency-key", &format!("\"{key}\"")), "{run:?}");
+    }
+}
+
+#[tokio::test]
 async fn options_become_headers_and_parameters() {
     let server = Server::start().await;
     server.next(200, "\"8\"", "");

@@ -168,8 +168,9 @@ pub(crate) fn milliseconds(span: Duration) -> String {
     format!("{}ms", span.as_millis())
 }
 
-fn quoted(text: &str) -> String {
-    format!("\"{text}\"")
+/// Returns a header's value in quotes, as bytes, because a header that is built from a string must be ASCII.
+pub(crate) fn quoted(text: &str) -> Vec<u8> {
+    format!("\"{text}\"").into_bytes()
 }
 
 fn shown(key: &OsStr) -> String {

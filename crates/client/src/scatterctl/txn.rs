@@ -3,6 +3,7 @@
 mod input;
 
 use crate::arguments::{Add, Txn};
+use crate::data::quoted;
 use crate::error::{Exit, Failure};
 use crate::keys::{Row, printable};
 use crate::output::{self, Output};
@@ -69,7 +70,7 @@ fn parse_reply(remote: &Remote, response: &HttpResponse, effect: Effect) -> Resu
 async fn write(remote: &Remote, body: Bytes, idempotency_key: Option<String>) -> Result<Value, Failure> {
     let key = idempotency_key.unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
     let send = async || {
-        let request = remote.txn(body.clone()).header("Idempotency-Key", format!("\"{key}\""));
+        let request = remote.txn(body.clone()).header("Idempotency-Key", quoted(&key));
         parse_reply(remote, &remote.send(request, Effect::Write).await?, Effect::Write)
     };
     let unknown = match send().await {
