@@ -13,6 +13,8 @@ def plain(markup: str) -> str:
     """Returns a declaration on one line, regardless of how rustdoc has wrapped or folded it."""
     markup = re.sub(r"<summary.*?</summary>|ⓘ", "", markup).replace("<div", " <div").replace("</div>", " ")
     text = " ".join(html.unescape(re.sub(r"<[^>]*>", "", markup)).split())
+    # Rustdoc expands the alias `AtomicU64`, which is the name that callers use.
+    text = text.replace("Atomic<u64>", "AtomicU64")
     return text.replace("( ", "(").replace(", )", ")").replace(", }", " }").rstrip(",")
 
 
