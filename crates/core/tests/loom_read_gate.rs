@@ -8,12 +8,13 @@
 
 #![cfg(loom)]
 
-use loom::sync::Arc;
 use loom::sync::atomic::{AtomicU64, Ordering};
 use loom::thread;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::time::Instant;
 use scatter_core::types::Slot;
+// Loom's own `Arc` aborts the process if a failed model drops it, and several of these models must fail.
+use std::sync::Arc;
 
 /// The initial slot and value.
 const OLD: u64 = 4;
