@@ -140,11 +140,14 @@ fn in_flight_requests_per_client_are_bounded() {
         let metrics = node.transport.metrics();
         until(|| metrics.client_pauses.get() > 0).await;
         assert!(metrics.client_requests.get() < 50, "{}", metrics.client_requests.get());
-        while metrics.client_requests.get() < 50 {
-            node.service.release().into_iter().for_each(echo);
+        // The metric counts a request before the service has it, so it cannot tell when all are released.
+        let mut released = 0;
+        while released < 50 {
+            let held = node.service.release();
+            released += held.len();
+            held.into_iter().for_each(echo);
             tokio::task::yield_now().await;
         }
-        node.service.release().into_iter().for_each(echo);
         for (number, result) in join_all(calls).await.into_iter().enumerate() {
             assert_eq!(result, answered(number.to_string()));
         }
