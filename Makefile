@@ -31,7 +31,7 @@ REST :=
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
 
-SHIPPED := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client
+SHIPPED := -p scatter-node -p scatter-gateway -p scatter-admin -p scatterctl
 # scatter-unify enables the dependency features that the tests use, so `make test` does not recompile dependencies.
 PROGRAMS := $(SHIPPED) -p scatter-unify
 

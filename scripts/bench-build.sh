@@ -22,7 +22,7 @@ if [ -z "${PREBUILT:-}" ]; then
     # The load generator is built separately, because its Cargo features would change the programs.
     scripts/cargo.sh build --release --locked -p scatter-bench >&2
     if [ "$PGO" = 0 ]; then
-        scripts/cargo.sh build --release --locked --package=scatter-{node,gateway,admin,client} >&2
+        scripts/cargo.sh build --release --locked --package={scatter-{node,gateway,admin},scatterctl} >&2
     else
         PGO_TRAINER=$target/release/scatter-bench scripts/pgo.sh >/dev/null
         # The benchmarks look for the programs beside scatter-bench.

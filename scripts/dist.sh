@@ -9,7 +9,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 programs=(scatter-node scatter-gateway scatter-admin scatterctl)
-packages=(-p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client)
+packages=(-p scatter-node -p scatter-gateway -p scatter-admin -p scatterctl)
 target=${CARGO_TARGET_DIR:-target}
 
 fail() { echo "dist: $*" >&2; exit 1; }

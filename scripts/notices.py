@@ -147,4 +147,4 @@ def main(packages: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:] or ["scatter-node", "scatter-gateway", "scatter-admin", "scatter-client"])
+    main(sys.argv[1:] or ["scatter-node", "scatter-gateway", "scatter-admin", "scatterctl"])

@@ -47,7 +47,7 @@ build_servers() {
 # Selects the packages of scripts/dist.sh, so that both scripts share one build.
 build_others() {
     [ -z "$others" ] || return 0
-    scripts/cargo.sh build --release --locked --package=scatter-{node,gateway,admin,client} \
+    scripts/cargo.sh build --release --locked --package={scatter-{node,gateway,admin},scatterctl} \
         --bin={scatter-admin,scatterctl} >&2
     others=$target/release
 }

@@ -25,7 +25,7 @@ release_cargo() {
         for setting in opt-level=0 debug=false incremental=false codegen-units=7; do
             profile+=(--config "profile.dev.package.$package.$setting")
         done
-    done < <(sed -n 's/^name = "\(scatter-.*\)"$/\1/p' "$work/Cargo.lock")
+    done < <(sed -n 's/^name = "\(scatter.*\)"$/\1/p' "$work/Cargo.lock")
     CARGO_BUILD_BUILD_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}") "$work/scripts/cargo.sh" "$@" --locked \
         --manifest-path "$work/Cargo.toml" --target-dir "$work/target" "${profile[@]}"
 }

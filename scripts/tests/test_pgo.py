@@ -54,9 +54,9 @@ def set_training(commands: str) -> None:
 @pytest.fixture(autouse=True)
 def workspace(repository: None, monkeypatch: pytest.MonkeyPatch) -> None:
     write("Cargo.toml", WORKSPACE)
-    for name in ("node", "gateway", "admin", "client"):
-        program = "scatterctl" if name == "client" else f"scatter-{name}"
-        write(f"crates/{name}/Cargo.toml", f'[package]\nname = "scatter-{name}"\nedition = "2024"\n')
+    for name in ("node", "gateway", "admin", "scatterctl"):
+        program = name if name == "scatterctl" else f"scatter-{name}"
+        write(f"crates/{name}/Cargo.toml", f'[package]\nname = "{program}"\nedition = "2024"\n')
         write(f"crates/{name}/src/bin/{program}.rs", SERVER)
     write("crates/node/build.rs", "fn main() {}")
     write("scripts/rocksdb.sh", "#!/bin/sh\n")

@@ -23,9 +23,9 @@ for parser; do
         imports)
             target=files samples=$here/samples/imports
             gzip <"$samples/scatter.jsonl" >"$corpus/scatter.jsonl.gz"
-            cp crates/client/tests/backup/format-1/*/*.zst "$corpus"
+            cp crates/scatterctl/tests/backup/format-1/*/*.zst "$corpus"
             ;;
-        manifests) target=files samples=crates/client/tests/backup/format-1 ;;
+        manifests) target=files samples=crates/scatterctl/tests/backup/format-1 ;;
         *) echo "fuzz: unknown parser $parser" >&2 && exit 2 ;;
     esac
     "$cargo_fuzz" fuzz run --fuzz-dir $here --target-dir "$work" --dev --sanitizer none --no-cfg-fuzzing \

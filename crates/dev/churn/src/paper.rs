@@ -3,7 +3,7 @@
 mod case;
 mod chirp;
 mod kills;
-#[path = "../../../client/src/scatterctl/doctor/loss_model.rs"]
+#[path = "../../../scatterctl/src/doctor/loss_model.rs"]
 mod loss_model;
 mod plan;
 mod repairs;

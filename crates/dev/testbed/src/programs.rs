@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 /// `scatter-unify` gives the dependencies the Cargo features of a workspace build, so they are not compiled again.
-const PACKAGES: [&str; 5] = ["scatter-node", "scatter-gateway", "scatter-admin", "scatter-client", "scatter-unify"];
+const PACKAGES: [&str; 5] = ["scatter-node", "scatter-gateway", "scatter-admin", "scatterctl", "scatter-unify"];
 
 static PROGRAM_DIR: OnceLock<PathBuf> = OnceLock::new();
 
