@@ -141,7 +141,7 @@ impl Default for Config {
             probe_interval: Duration::from_secs(10),
             seal_timeout: Duration::from_secs(5),
             admin_timeout: Duration::from_secs(60),
-            feature_level: FeatureLevel::GROWTH,
+            feature_level: FeatureLevel::HISTORY,
             max_feature_level: FeatureLevel(u16::MAX),
             max_replicas: 10_000,
             max_incoming: 2,

@@ -139,6 +139,8 @@ impl FeatureLevel {
     pub const RETENTION: Self = Self(8);
     /// The level after release a0fda3c9. `docs/reference/formats.md` lists its changes.
     pub const GROWTH: Self = Self(9);
+    /// The level after release c4fc164c. `docs/reference/formats.md` lists its changes.
+    pub const HISTORY: Self = Self(10);
 }
 
 number! {

@@ -13,7 +13,9 @@ use std::sync::atomic::Ordering;
 
 /// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
 /// the previous release cannot read, especially after a RocksDB upgrade.
-const FORMAT: u32 = 6;
+const FORMAT: u32 = 7;
+/// The format version of a store whose groups have feature level 9.
+const GROWTH_FORMAT: u32 = 6;
 /// A store gets this version with feature level 8, or with its first [lost span](super::damage), which older releases
 /// would read.
 const RETENTION_FORMAT: u32 = 5;
@@ -53,8 +55,10 @@ pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
 
 /// Returns the format version that a store needs for a group of this feature level.
 fn format_for(level: FeatureLevel) -> u32 {
-    if level >= FeatureLevel::GROWTH {
+    if level >= FeatureLevel::HISTORY {
         FORMAT
+    } else if level >= FeatureLevel::GROWTH {
+        GROWTH_FORMAT
     } else if level >= FeatureLevel::RETENTION {
         RETENTION_FORMAT
     } else if level >= FeatureLevel::INTEGRITY {
@@ -200,7 +204,7 @@ mod tests {
     #[test]
     fn raised_format_survives_reopening() {
         let directory = tempfile::tempdir().unwrap();
-        for (level, format) in [(3, 1), (4, 2), (5, 2), (3, 2), (6, 3), (4, 3), (7, 4), (8, 5), (7, 5), (9, 6)] {
+        for (level, format) in [(3, 1), (4, 2), (5, 2), (3, 2), (6, 3), (4, 3), (7, 4), (8, 5), (9, 6), (10, 7)] {
             open(directory.path()).unwrap().raise_format_for(|| Some(FeatureLevel(level))).unwrap();
             assert_eq!(check_format(directory.path()), Ok(Some(format)));
         }
