@@ -64,7 +64,3 @@ class LockLostError(ScatterError):
 
 class SessionLostConditionError(SessionLostError, ConditionFailedError):
     """A fence counts as false, because its session may have ended."""
-
-
-class LockLostConditionError(LockLostError, ConditionFailedError):
-    """A fence is false, because its lock was released, deleted or replaced."""

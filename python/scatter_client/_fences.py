@@ -1,75 +1,42 @@
-"""Fences: the conditions from `lock.held`, which know the state of their lock and must not get lost on the way."""
+"""Fences: the conditions from `lock.held`, which end a request together with the lock's session."""
 
 import math
-import sys
-import warnings
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
-from contextvars import ContextVar
 from dataclasses import dataclass, field
+from typing import NoReturn
 
-from ._call_sites import Site, only_asks, taking_operator
 from ._clock import TimeLeft
-from ._errors import LockLostConditionError, SessionLostConditionError
+from ._errors import SessionLostConditionError
+from ._rows import Json
 from ._steps import If
-
-MAX_SPENT_ITERATORS = 256
 
 
 @dataclass
 class Tenure:
     """What a session knows about one of its locks."""
 
-    key: str
     # The time for which a request under this lock may continue.
     time_left: TimeLeft
     # Describes why the session may have ended, or returns None.
     session_loss: Callable[[], str | None]
-    is_taken_away: bool = False
+    # The lock was released, deleted or replaced.
     has_ended: bool = False
-
-    def loss(self) -> Exception | None:
-        if cause := self.session_loss():
-            return SessionLostConditionError(cause)
-        if self.is_taken_away or self.has_ended:
-            event = "deleted or replaced" if self.is_taken_away else "released"
-            return LockLostConditionError(f"the lock {self.key!r} was {event}")
-        return None
-
-
-# The lock whose fence `and` has replaced with its right operand. The next write of the thread or task empties the list,
-# even if it runs in a copy of the context.
-_dropped: ContextVar[list[Tenure]] = ContextVar("scatter_dropped_fence")
-# The latest iterators that have yielded a fence. A second write would find them empty.
-_spent: deque[Iterator[If]] = deque(maxlen=MAX_SPENT_ITERATORS)
 
 
 @dataclass(frozen=True, eq=False)
 class Fence(If):
-    """The condition that a lock is held.
+    """The condition that a lock is held. A copy in another process has no tenure."""
 
-    Python programs skip an optional value that is false, as in `[fence] if fence else []`. A lost fence therefore
-    raises its error in a truth test, unless the expression that created it only asks about the lock.
-    """
+    _tenure: Tenure | None = field(default=None, repr=False)
 
-    _tenure: Tenure = field(repr=False)
-    _site: Site = field(repr=False)
-
-    def __bool__(self) -> bool:
-        if operator := taking_operator(sys._getframe(1)):
-            message = "`and` and `or` drop a condition; pass when=[lock.held, b], or test bool(lock.held)"
-            warnings.warn(message, RuntimeWarning, stacklevel=2)
-        if loss := self._tenure.loss():
-            if only_asks(self._site):
-                return False
-            raise loss
-        if operator == "and" and not only_asks(self._site):
-            _dropped.set([self._tenure])
-        return True
+    def __bool__(self) -> NoReturn:
+        raise TypeError("`lock.held` has no truth value; test `lock.is_held`, and write with when=[lock.held, other]")
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, If) and self._json == other._json
+
+    def __reduce__(self) -> tuple[type["Fence"], tuple[Json]]:
+        return Fence, (self._json,)
 
 
 class Conditions:
@@ -77,19 +44,12 @@ class Conditions:
 
     def __init__(self, when: Iterable[If]) -> None:
         self.steps = list(when)
-        self._tenures = {index: step._tenure for index, step in enumerate(self.steps) if isinstance(step, Fence)}
-        if isinstance(when, Iterator):
-            if self._tenures:
-                _spent.append(when)
-            elif when in _spent.copy():
-                raise ValueError("an earlier write has taken the fence from this iterator; pass a list as `when`")
-        with suppress(LookupError):
-            self._check_carries(_dropped.get().pop())
-
-    def _check_carries(self, tenure: Tenure) -> None:
-        if self.steps and not tenure.has_ended and all(it is not tenure for it in self._tenures.values()):
-            advice = "pass when=[lock.held, b], or test bool(lock.held)"
-            raise ValueError(f"`and` has dropped the fence of the lock {tenure.key!r}; {advice}")
+        if not all(isinstance(step, If) for step in self.steps):
+            raise TypeError("`when` takes only conditions, such as `lock.held` and `If.exists(key)`")
+        fences = {index: step for index, step in enumerate(self.steps) if isinstance(step, Fence)}
+        if fences and isinstance(when, Iterator):
+            raise TypeError("an iterator would fence only its first write; pass a list as `when`")
+        self._tenures = {index: fence._tenure for index, fence in fences.items() if fence._tenure}
 
     def time_left(self) -> float:
         return min((tenure.time_left() for tenure in self._tenures.values()), default=math.inf)

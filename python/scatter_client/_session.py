@@ -1,9 +1,7 @@
 """The lock that a session of either client returns."""
 
-import sys
 from typing import NamedTuple
 
-from ._call_sites import Site
 from ._fences import Fence, Tenure
 from ._steps import If
 
@@ -20,14 +18,18 @@ class Lock(_Fields):
 
     @property
     def held(self) -> If:
-        """A condition for `when`, which rejects the writes of a holder that has lost the lock.
+        """A condition for `when`, which rejects the writes of a former holder. It has no truth value."""
+        return Fence(If.version(self.key, self.token)._json, self._tenure)
 
-        As a truth value, it is true until the block ends, the session may have ended, or a keep-alive finds the key
-        deleted or replaced. After that, `while lock.held`, `not lock.held` and `bool(lock.held)` find it false. Other
-        truth tests raise `SessionLostError` or `LockLostError`, because they could drop the condition from a write.
+    @property
+    def is_held(self) -> bool:
+        """True until the block ends, the session may have ended, or a keep-alive finds the key deleted or replaced.
+
+        It can end a loop, but protects no write, because the process can pause right after the test.
         """
-        condition = If.version(self.key, self.token)
-        return condition if self._tenure is None else Fence(condition._json, self._tenure, Site.of(sys._getframe(1)))
+        if self._tenure is None:
+            raise RuntimeError("a copy of a lock has no session to ask; use `client.commit([], when=[lock.held])`")
+        return not self._tenure.has_ended and self._tenure.session_loss() is None
 
     def __reduce__(self) -> tuple[type["Lock"], tuple[str, int]]:
         # A copy in another process can fence writes, but has no session to ask.

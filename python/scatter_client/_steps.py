@@ -1,8 +1,7 @@
 """The conditions and operations of a commit, and its result."""
 
-import warnings
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 from ._rows import Data, Json, milliseconds, to_base64
 
@@ -25,13 +24,8 @@ class If:
 
     _json: Json
 
-    def __bool__(self) -> bool:
-        message = "only the server can test this condition; pass when=[a, b] instead of using `if`, `and` or `or`"
-        warnings.warn(message, RuntimeWarning, stacklevel=2)
-        return True
-
-    def __reduce__(self) -> tuple[type["If"], tuple[Json]]:
-        return If, (self._json,)
+    def __bool__(self) -> NoReturn:
+        raise TypeError("only the server can test a condition; pass when=[a, b] instead of using `if`, `and` or `or`")
 
     @staticmethod
     def exists(key: Data) -> "If":

@@ -1,11 +1,11 @@
 """No idiom drops a fence silently, and a fenced request ends with its session."""
 
 import asyncio
+import pickle
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import repeat
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,7 +18,6 @@ from scatter_client import (
     ConditionFailedError,
     If,
     Lock,
-    LockLostError,
     Op,
     SessionLostError,
     UnknownOutcomeError,
@@ -26,81 +25,16 @@ from scatter_client import (
 from scatter_client._async import runtime
 from secure_cluster import SecureCluster
 
-pytestmark = pytest.mark.filterwarnings("ignore:`and` and `or`:RuntimeWarning")
-
-
-def appended(lock: Lock, fence: If) -> list[If]:
-    when = []
-    if lock.held:
-        when.append(fence)
-    return when
-
-
-def branched(lock: Lock, _: If) -> list[If]:
-    if not lock.held:  # noqa: SIM108
-        when = []
-    else:
-        when = [lock.held]
-    return when
-
-
-def returned_early(lock: Lock, _: If) -> list[If]:
-    if not lock.held:
-        return []
-    return [lock.held]
-
-
-def from_an_attribute(_: Lock, fence: If) -> list[If]:
-    job = SimpleNamespace(held=fence)
-    if not job.held:
-        return list[If]()
-    return [fence]
-
-
-def in_a_loop_header(lock: Lock, _: If) -> list[If]:
-    while (when := [lock.held] if lock.held else []) is None:
-        pass
-    return when
-
-
-def skipped(lock: Lock, _: If) -> list[If]:
-    when = []
-    for it in [lock]:
-        if not it.held:
-            continue
-        when.append(it.held)
-    return when
-
-
-def yielded(lock: Lock, _: If) -> Iterator[If]:
-    if not lock.held:
-        return
-    yield lock.held
-
-
-# Each idiom gets the lock, and a condition that was stored while the lock was held.
-IDIOMS: dict[str, Callable[[Lock, If], Any]] = {
-    "if": lambda _, fence: [fence] if fence else [],
-    "if not": lambda _, fence: [] if not fence else [fence],  # noqa: SIM212
-    "if held": lambda lock, _: [lock.held] if lock.held else [],
-    "if not held": lambda lock, _: [] if not lock.held else [lock.held],  # noqa: SIM212
-    "if bool": lambda lock, _: [lock.held] if bool(lock.held) else [],
-    "or": lambda lock, _: [lock.held or If.absent("other")],
-    "and or": lambda _, fence: fence and [fence] or [],
-    "and": lambda _, fence: fence and [fence],
-    "filter": lambda lock, _: filter(None, [lock.held, None]),
-    "filter bool": lambda _, fence: filter(bool, [fence]),
-    "comprehension": lambda _, fence: [it for it in (fence, None) if it],
-    "comprehension of locks": lambda lock, _: [it.held for it in [lock] if bool(it.held)],
-    "any": lambda _, fence: [fence] if any([fence]) else [],
-    "product": lambda _, fence: [fence] * bool(fence),
-    "product of held": lambda lock, _: [lock.held] * bool(lock.held),
-    "bool and or": lambda lock, _: bool(lock.held) and [lock.held] or [],
-    "index": lambda lock, _: ([], [lock.held])[bool(lock.held)],
-    "skipped": skipped,
-    "yielded": yielded,
-    "no source": eval("lambda lock, _: [lock.held] * bool(lock.held)"),
-} | {idiom.__name__: idiom for idiom in (appended, branched, returned_early, from_an_attribute, in_a_loop_header)}
+# Each of these would drop a fence that is false, or one that is true.
+TRUTH_TESTS: dict[str, Callable[[If], object]] = {
+    "bool": bool,
+    "not": lambda fence: not fence,
+    "if": lambda fence: [fence] if fence else [],
+    "and": lambda fence: [fence and If.absent("other")],
+    "or": lambda fence: [fence or If.absent("other")],
+    "after or": lambda fence: [If.absent("other") or fence],
+    "filter": lambda fence: list(filter(None, [fence, None])),
+}
 
 
 @contextmanager
@@ -116,76 +50,42 @@ def losable_lock(client: Client) -> Iterator[tuple[Lock, Callable[[], None]]]:
     assert raised.type is SessionLostError, "the error came from the block, not from its end"
 
 
-@pytest.mark.parametrize("idiom", IDIOMS)
-def test_an_idiom_keeps_the_fence_or_raises(client: Client, idiom: str) -> None:
+@pytest.mark.parametrize("name", TRUTH_TESTS)
+def test_a_truth_test_raises_whether_or_not_the_lock_is_held(client: Client, name: str) -> None:
+    remedy = "when=" if name == "after or" else "lock.is_held"
     with losable_lock(client) as (lock, lose):
-        fence = lock.held
-        assert list(IDIOMS[idiom](lock, fence)) == [fence]
-        client.put("report", "in time", when=IDIOMS[idiom](lock, fence))
-        lose()
+        for _ in ("held", "lost"):
+            for fence in (lock.held, pickle.loads(pickle.dumps(lock.held)), Lock(*lock).held):
+                with pytest.raises(TypeError, match=remedy):
+                    TRUTH_TESTS[name](fence)
+            lose()
+
+
+def test_a_loop_and_its_writes_end_with_the_lock(client: Client) -> None:
+    with losable_lock(client) as (lock, lose):
+        while lock.is_held:
+            assert client.add("rounds", when=[lock.held]) == 1
+            lose()
         with pytest.raises(ConditionFailedError) as raised:
-            client.put("report", "too late", when=IDIOMS[idiom](lock, fence))
+            client.add("rounds", when=[lock.held])
         assert isinstance(raised.value, SessionLostError)
-    assert client.commit([], when=[If.value("report", "in time")])
+    assert client.commit([], when=[If.value("rounds", "1")])
 
 
-def test_a_stored_fence_raises_after_its_block(client: Client) -> None:
+def test_a_stored_fence_is_false_after_its_block(client: Client) -> None:
     with client.session(1000) as session:
         with session.lock("locks/a") as lock:
             fence = lock.held
-        with pytest.raises(LockLostError, match="released"):
-            client.put("report", "", when=[fence] if fence else [])
         assert not client.commit([Op.put("report", "")], when=[fence])
 
 
-def test_questions_about_a_lost_lock_get_an_answer(client: Client) -> None:
-    seen: list[object] = []
-    with losable_lock(client) as (lock, lose):
-        while lock.held and len(seen) < 2:
-            seen.append(client.add("rounds", when=[lock.held]))
-            lose()
-        if not lock.held:
-            seen.append("stepping down")
-        seen += [bool(lock.held) and True, not lock.held]
-        assert not lock.held, "the test works in a rewritten assertion"
-    assert seen == [1, "stepping down", False, True]
-
-
-def test_a_guard_before_a_fenced_write_gets_an_answer(client: Client) -> None:
-    with losable_lock(client) as (lock, lose):
-        for _ in range(2):
-            if not lock.held:
-                continue
-            assert client.add("rounds", when=[lock.held]) == 1
-            lose()
-
-
-def test_a_flag_does_not_affect_the_next_write(client: Client) -> None:
+def test_when_refuses_a_flag_and_an_iterator_with_a_fence(client: Client) -> None:
     with client.session(1000) as session, session.lock("locks/a") as lock:
-        is_ready = bool(lock.held and session.id)
-        client.put("ready", str(is_ready), when=[If.absent("ready")])
-
-
-def test_a_write_is_refused_after_and_has_dropped_its_fence(client: Client) -> None:
-    with client.session(1000) as session:
-        with session.lock("locks/a") as lock:
-            with pytest.raises(ValueError, match="dropped the fence"):
-                client.put("report", "", when=[lock.held and If.absent("report")])
-            client.put("report", "", when=[If.absent("report")])
-            client.put("report", str(lock.held and True))
-            _ = lock.held or None
-            client.put("report", "", when=[If.exists("report")])
-            _ = lock.held and True
-        client.put("report", "", when=[If.exists("report")])
-
-
-def test_a_spent_iterator_is_refused(client: Client) -> None:
-    with client.session(1000) as session, session.lock("locks/a") as lock:
-        when = filter(None, [lock.held])
-        assert client.add("n", when=when) == 1
-        with pytest.raises(ValueError, match="pass a list"):
-            client.add("n", when=when)
-        assert client.add("n", when=iter(())) == 2
+        mistakes: list[Any] = [[lock.is_held], iter([lock.held]), iter([Lock(*lock).held])]
+        for when in mistakes:
+            with pytest.raises(TypeError, match="`when`"):
+                client.add("n", when=when)
+        assert client.add("n", when=iter([If.absent("n")])) == 1
 
 
 def test_a_fenced_write_in_flight_ends_in_doubt(proxied: Client, proxy: Proxy) -> None:

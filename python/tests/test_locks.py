@@ -45,51 +45,37 @@ def quick_keep_alives(package: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"{package}.session.{session}._time_to_renewal", lambda self: self._renewed + 1 - now())
 
 
-def test_held_ends_with_the_block_or_the_trust(client: Client, package: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_is_held_ends_with_the_block_or_the_trust(
+    client: Client, package: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     seen = []
     with pytest.raises(SessionLostError), client.session(1000) as session:
         with session.lock("locks/a", timeout=None) as first:
-            seen.append(bool(first.held))
+            seen.append(first.is_held)
         with session.lock("locks/a", timeout=math.inf) as second:
-            seen += [bool(first.held), bool(second.held)]
+            seen += [first.is_held, second.is_held]
             with monkeypatch.context() as pause:
                 pause.setattr(f"{package}.session.now", lambda: now() + 900)
-                seen.append(bool(second.held))
-            seen.append(bool(second.held))
+                seen.append(second.is_held)
+            seen.append(second.is_held)
     assert seen == [True, False, True, False, False]
 
 
-@pytest.mark.filterwarnings("error::RuntimeWarning")
-def test_held_warns_only_where_it_drops_a_condition(client: Client) -> None:
-    with client.session(1000) as session, session.lock("locks/a") as lock:
-        with pytest.raises(RuntimeWarning, match="drop a condition"):
-            client.put("a", "", when=[lock.held and If.absent("a")])
-        with pytest.raises(RuntimeWarning, match="drop a condition"):
-            client.put("a", "", when=[lock.held or If.absent("a")])
-        seen: list[bool] = []
-        while lock.held and not seen:
-            seen += [bool(lock.held) and not seen, not lock.held]
-        assert seen == [True, False]
-
-
 @pytest.mark.usefixtures("quick_keep_alives")
-def test_held_notices_a_replaced_key(client: Client) -> None:
+def test_is_held_notices_a_replaced_key(client: Client) -> None:
     with client.session(TIMEOUT) as session, session.lock("locks/kept") as kept:
         with pytest.raises(LockLostError), session.lock("locks/a") as lock:
             client.put("locks/a", "another holder")
-            until(lambda: not lock.held, "the loss")
-        assert kept.held
+            until(lambda: not lock.is_held, "the loss")
+        assert kept.is_held
 
 
 def test_a_lock_is_a_pair_that_can_be_pickled(client: Client) -> None:
     with client.session(TIMEOUT) as session, session.lock("locks/a") as lock:
         key, token = lock
         assert pickle.loads(pickle.dumps([lock, lock.held])) == [Lock(key, token), If.version(key, token)]
-
-
-def test_combining_conditions_with_and_warns() -> None:
-    with pytest.warns(RuntimeWarning, match="when="):
-        _ = If.exists("a") and If.exists("b")
+        with pytest.raises(RuntimeError, match="no session"):
+            _ = Lock(key, token).is_held
 
 
 @pytest.mark.usefixtures("quick_keep_alives")
@@ -188,7 +174,7 @@ def test_a_release_is_retried_while_keep_alives_succeed(
         monkeypatch.setattr(getattr(session, "_target", session), "_trusted_time", lambda: 40)
         with session.lock("locks/a"):
             proxy.plan = outage()
-        assert kept.held and proxied.get("locks/a") is None
+        assert kept.is_held and proxied.get("locks/a") is None
 
 
 def test_ctrl_c_ends_a_holder_during_an_outage(cluster: SecureCluster, spare: Process, package: str) -> None:

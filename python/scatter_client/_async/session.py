@@ -59,7 +59,7 @@ class AsyncSession:
         """
         process, is_interrupted, was_taken_away = os.getpid(), False, None
         lock = await self._acquire(to_text(key), to_bytes(value), deadline_after(timeout))
-        tenure = Tenure(lock.key, self._time_for_fenced_requests, self._loss)
+        tenure = Tenure(self._time_for_fenced_requests, self._loss)
         try:
             lock._tenure = self._locks[lock] = tenure
             self.check()
@@ -208,7 +208,7 @@ class AsyncSession:
                     del locks[:MAX_STEPS]
                 else:
                     if tenure := self._locks.pop(locks[result.failed], None):
-                        tenure.is_taken_away = True
+                        tenure.has_ended = True
                     del locks[: result.failed + 1]
 
     async def _keep_alive(self) -> None:

@@ -62,7 +62,7 @@ class Session:
         """
         process, is_interrupted, was_taken_away = os.getpid(), False, None
         lock = self._acquire(to_text(key), to_bytes(value), deadline_after(timeout))
-        tenure = Tenure(lock.key, self._time_for_fenced_requests, self._loss)
+        tenure = Tenure(self._time_for_fenced_requests, self._loss)
         try:
             lock._tenure = self._locks[lock] = tenure
             self.check()
@@ -211,7 +211,7 @@ class Session:
                     del locks[:MAX_STEPS]
                 else:
                     if tenure := self._locks.pop(locks[result.failed], None):
-                        tenure.is_taken_away = True
+                        tenure.has_ended = True
                     del locks[: result.failed + 1]
 
     def _keep_alive(self) -> None:
