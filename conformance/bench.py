@@ -43,21 +43,27 @@ class Bench(ExitStack):
         *servers: str,
         timeout: float = 300,
         attempt_timeout: float = 20,
-        token_file: str = "",
         authority: str = "",
+        allow_plaintext_token: bool = False,
+        **variables: str,
     ) -> Driver:
-        """Starts a driver, whose only server is `proxy` by default."""
+        """Starts a driver with further environment variables. Its only server is `proxy` by default."""
         authority = authority or self.cluster.file("authority.pem")
-        # By default, the race detector delays the exit by a second.
-        variables = {"NODE_EXTRA_CA_CERTS": authority, "PYTHONPATH": str(TOP / "python"), "GORACE": "atexit_sleep_ms=0"}
-        driver = Driver(self._command, variables)
+        defaults = {
+            "SCATTER_TOKEN_FILE": self.cluster.file("app.token"),
+            "SCATTER_AUTHORITY": authority,
+            "NODE_EXTRA_CA_CERTS": authority,
+            "PYTHONPATH": str(TOP / "python"),
+            # By default, the race detector delays the exit by a second.
+            "GORACE": "atexit_sleep_ms=0",
+        }
+        driver = Driver(self._command, defaults | variables)
         self.callback(driver.close)
         self.callback(self._heal)
         driver.call(
             "connect",
             servers=list(servers or [self.proxy.url]),
-            authority=authority,
-            token_file=token_file or self.cluster.file("app.token"),
+            allow_plaintext_token=allow_plaintext_token,
             timeout_ms=round(timeout * 1000),
             attempt_timeout_ms=round(attempt_timeout * 1000),
         )

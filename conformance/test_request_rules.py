@@ -154,7 +154,7 @@ def test_a_rotated_token_is_used(bench: Bench) -> None:
     replace_file(file, f"{old}\n")
     bench.extend_auth_file(user(old))
     bench.await_token(old)
-    driver = bench.connect(token_file=str(file))
+    driver = bench.connect(SCATTER_TOKEN_FILE=str(file))
     session, lock = bench.elect(driver)
     watch = driver.start("watch", prefix=bench.config)
     watch.await_live()

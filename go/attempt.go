@@ -67,6 +67,9 @@ func (a *attempt) send(r *request, wait time.Duration) *failure {
 	if a.token, err = a.client.token(a.ctx); err != nil {
 		return &failure{err: err, isRetryable: true, isLocal: true}
 	}
+	if a.token != "" && a.client.tokenRefusal != nil {
+		return &failure{err: a.client.tokenRefusal}
+	}
 	outgoing, err := a.build(r, wait)
 	if err != nil {
 		return &failure{err: fmt.Errorf("scatter: %w", err)}

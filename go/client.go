@@ -17,6 +17,8 @@ type Client struct {
 	timeout        time.Duration
 	attemptTimeout time.Duration
 	wallClock      func() time.Time
+	// tokenRefusal, unless it is nil, is the error of every attempt that has a token.
+	tokenRefusal error
 
 	// Close ends the first two scopes at once, and the last one after maxCleanupWait.
 	calls, sessions, cleanups scope
@@ -52,6 +54,7 @@ func (c *Client) configure(config Config) (err error) {
 	if err != nil {
 		return err
 	}
+	c.tokenRefusal = config.tokenRefusal(urls)
 	c.servers = newServerList(urls, tlsConfig, config.DialContext, c.attemptTimeout)
 	return nil
 }

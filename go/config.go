@@ -1,6 +1,7 @@
 package scatter
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -8,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"net/url"
 	"os"
 	"slices"
@@ -21,6 +23,8 @@ const (
 	defaultAttemptTimeout = 5 * time.Second
 	// Servers remember an idempotency key for ten minutes. The other half allows for lock waits and delayed requests.
 	maxTimeout = 5 * time.Minute
+	// Editors on Windows begin a file with this character.
+	byteOrderMark = "\ufeff"
 )
 
 // Config configures a [Client]. The zero value takes the servers and credentials from the environment.
@@ -34,6 +38,9 @@ type Config struct {
 	// TokenFile names a file with the token, which is read before each attempt. If neither Token nor TokenFile is set,
 	// the token comes from $SCATTER_TOKEN_FILE or $SCATTER_TOKEN.
 	TokenFile string
+	// AllowPlaintextToken lets the token travel to other hosts without TLS, for example within an encrypting service
+	// mesh. By default, every call fails if the client has a token, and a server is neither HTTPS nor on this host.
+	AllowPlaintextToken bool
 
 	// Authority names a PEM file of root CAs. The default is TLS.RootCAs, $SCATTER_AUTHORITY or the system's CAs.
 	Authority string
@@ -91,6 +98,29 @@ func (c Config) serverURLs() ([]string, error) {
 	return urls, nil
 }
 
+// tokenRefusal returns the reason why these servers must not get a token, or nil.
+func (c Config) tokenRefusal(urls []string) error {
+	i := slices.IndexFunc(urls, func(text string) bool { return !isConfidential(text) })
+	if i < 0 || c.AllowPlaintextToken {
+		return nil
+	}
+	return fmt.Errorf("scatter: tokens are sent only over TLS or to localhost, not to %s; "+
+		"use an https:// address, or set AllowPlaintextToken", urls[i])
+}
+
+// isConfidential reports whether requests to a URL are encrypted or stay on this host.
+func isConfidential(text string) bool {
+	parsed, err := url.Parse(text)
+	return err == nil && (parsed.Scheme == "https" || isLocalHost(parsed.Hostname()))
+}
+
+func isLocalHost(host string) bool {
+	if address, err := netip.ParseAddr(host); err == nil {
+		return address.IsLoopback() || address.IsUnspecified()
+	}
+	return strings.HasSuffix("."+strings.ToLower(strings.TrimRight(host, ".")), ".localhost")
+}
+
 func (c Config) tlsConfig() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if c.TLS != nil {
@@ -110,7 +140,7 @@ func (c Config) tlsConfig() (*tls.Config, error) {
 		return nil, fmt.Errorf("cannot load root CAs: %w", err)
 	}
 	config.RootCAs = x509.NewCertPool()
-	if !config.RootCAs.AppendCertsFromPEM(pem) {
+	if !config.RootCAs.AppendCertsFromPEM(bytes.TrimPrefix(pem, []byte(byteOrderMark))) {
 		return nil, fmt.Errorf("cannot load root CAs: %s has no PEM certificate", file)
 	}
 	return config, nil
@@ -135,7 +165,7 @@ func (c Config) tokenSource() (func(context.Context) (string, error), error) {
 
 func readToken(file string) (string, error) {
 	text, err := os.ReadFile(file)
-	token, err := checkToken(string(text), err)
+	token, err := checkToken(strings.TrimPrefix(string(text), byteOrderMark), err)
 	if err == nil && token == "" {
 		return "", fmt.Errorf("the token file %s is empty", file)
 	}

@@ -77,7 +77,7 @@ func withFake(t *testing.T, test func(f *fake)) {
 			return listener.dial()
 		}
 		var err error
-		f.client, err = New(Config{Servers: []string{"a", "b"}, DialContext: dial})
+		f.client, err = New(Config{Servers: []string{"a", "b"}, DialContext: dial, AllowPlaintextToken: true})
 		f.must(err)
 		defer f.client.Close()
 		f.client.wallClock = func() time.Time { return wallClock().Add(time.Duration(f.suspension.Load())) }

@@ -9,7 +9,8 @@ import (
 	"slices"
 )
 
-// Put stores a value of up to 4 MiB, and returns its version. It removes an earlier TTL or session of the key.
+// Put stores a value, and returns its version. It removes an earlier TTL or session of the key. The servers limit a
+// value to api.maximum_value_bytes, which is 1 MiB by default, and Put takes at most 4 MiB whatever that setting is.
 func (c *Client) Put(ctx context.Context, key string, value []byte, options ...Option) (version uint64, err error) {
 	result, err := c.Commit(ctx, []Op{OpPut(key, value, options...)})
 	return result.Version, err

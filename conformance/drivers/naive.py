@@ -5,6 +5,7 @@ It has only the commands that `test_naive.py` needs. Do not copy it.
 
 import asyncio
 import json
+import os
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -56,9 +57,9 @@ class Commands:
                             yield kind, json.loads(line.removeprefix("data: "))
             await asyncio.sleep(0.1)
 
-    async def connect(self, _: int, servers: list[str], authority: str, token_file: str, **ignored: int) -> None:
-        headers = {"Authorization": f"Bearer {Path(token_file).read_text().strip()}"}
-        tls = ssl.create_default_context(cafile=authority)
+    async def connect(self, _: int, servers: list[str], **ignored: object) -> None:
+        headers = {"Authorization": f"Bearer {Path(os.environ['SCATTER_TOKEN_FILE']).read_text().strip()}"}
+        tls = ssl.create_default_context(cafile=os.environ["SCATTER_AUTHORITY"])
         self.http = httpx.AsyncClient(base_url=servers[0], verify=tls, headers=headers, timeout=None, trust_env=False)
 
     async def get(self, _: int, key: bytes) -> Json:

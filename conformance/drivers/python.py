@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
-from pathlib import Path
 from typing import Any
 
 import scatter_client as scatter
@@ -85,11 +84,10 @@ class Commands:
         return fields
 
     async def connect(
-        self, _: int, servers: list[str], authority: str, token_file: str, timeout_ms: int, attempt_timeout_ms: int
+        self, _: int, servers: list[str], timeout_ms: int, attempt_timeout_ms: int, **options: Any
     ) -> None:
-        timeout, attempt_timeout, token = timeout_ms / 1000, attempt_timeout_ms / 1000, Path(token_file).read_text
         self.client = AsyncClient(
-            servers, token=token, authority=authority, timeout=timeout, attempt_timeout=attempt_timeout
+            servers, timeout=timeout_ms / 1000, attempt_timeout=attempt_timeout_ms / 1000, **options
         )
 
     async def get(self, _: int, key: bytes) -> Json:

@@ -2,7 +2,7 @@
 
 import { callback, checkCallOptions, checkOptions, milliseconds, query, rangeParameters } from "./arguments.js";
 import { toBytes } from "./bytes.js";
-import { parseServers, tokenSource } from "./environment.js";
+import { isExposed, parseServers, tokenSource } from "./environment.js";
 import { isRefusal } from "./errors.js";
 import { Feed } from "./feed.js";
 import { openLease } from "./lease.js";
@@ -30,6 +30,8 @@ import { mirror, Watch } from "./watch.js";
  *   commas. The default is $SCATTER_GATEWAY or http://127.0.0.1:8080, and in a browser the page's origin.
  * @property {string | TokenSource | undefined} [token] A token, or a function that returns the current one before each
  *   attempt. The default is from $SCATTER_TOKEN_FILE or $SCATTER_TOKEN.
+ * @property {boolean | undefined} [allowPlaintextToken] Sends the token without TLS to other hosts too. By default, a
+ *   call throws a `TypeError`.
  * @property {number | undefined} [timeoutMs] The time for a request with its retries: 30 s by default, at most 300 s.
  * @property {number | undefined} [attemptTimeoutMs] The time after which a silent server is replaced: 5 s by default.
  * @property {Fetch | undefined} [fetch] Replaces the global `fetch`. It must not retry requests.
@@ -117,10 +119,11 @@ export class Client extends Store {
 
   /** @param {ClientOptions} options */
   constructor(options = {}) {
-    checkOptions(options, ["servers", "token", "timeoutMs", "attemptTimeoutMs", "fetch"]);
+    checkOptions(options, ["servers", "token", "allowPlaintextToken", "timeoutMs", "attemptTimeoutMs", "fetch"]);
+    const urls = parseServers(options.servers);
     const transport = new Transport({
-      urls: parseServers(options.servers),
-      token: tokenSource(options.token),
+      urls,
+      token: tokenSource(options.token, options.allowPlaintextToken === true ? undefined : urls.find(isExposed)),
       fetch: callback(options.fetch ?? ((url, init) => fetch(url, init)), "fetch"),
       timeoutMs: milliseconds(options.timeoutMs ?? 30_000, "timeoutMs"),
       attemptTimeoutMs: milliseconds(options.attemptTimeoutMs ?? 5000, "attemptTimeoutMs"),

@@ -4,6 +4,8 @@
 
 // A variable keeps bundlers for browsers from resolving this module.
 const FILE_SYSTEM = "node:fs";
+// The names and addresses of the local host, in the form to which `URL` converts them.
+const LOCAL_HOSTS = [/(^|\.)localhost\.*$/, /^(127(\.\d+){3}|0\.0\.0\.0)$/, /^\[::(1|ffff:7f\w\w:\w+)?\]$/];
 
 /**
  * @param {string} name
@@ -27,15 +29,32 @@ async function defaultToken() {
 /**
  * Returns a function that gets and validates the current token.
  * @param {string | TokenSource} source
+ * @param {string} [exposed] A server that must not get a token.
  * @returns {() => Promise<string>}
  */
-export function tokenSource(source = defaultToken) {
+export function tokenSource(source = defaultToken, exposed) {
   return async () => {
-    const token = typeof source === "function" ? await source() : source;
+    const given = typeof source === "function" ? await source() : source;
+    // `trim` also removes a byte order mark.
+    const token = typeof given === "string" ? given.trim() : null;
     // The error of `fetch` for an invalid header would contain the token.
-    if (typeof token === "string" && /^[ -~]*$/.test(token.trim())) return token.trim();
-    throw new TypeError("the token must be a string with one line of ASCII");
+    if (token === null || /[^ -~]/.test(token))
+      throw new TypeError("the token must be a string with one line of ASCII");
+    if (token && exposed) {
+      const remedies = "use an https:// address, or pass `allowPlaintextToken: true`";
+      throw new TypeError(`tokens are sent only over TLS or to localhost, not to ${exposed}; ${remedies}`);
+    }
+    return token;
   };
+}
+
+/**
+ * Returns whether requests to a server cross the network unencrypted.
+ * @param {string} url
+ */
+export function isExposed(url) {
+  const { protocol, hostname } = new URL(url);
+  return protocol !== "https:" && !LOCAL_HOSTS.some((pattern) => pattern.test(hostname));
 }
 
 /**

@@ -1,7 +1,6 @@
 // The driver of the fault suite. conformance/README.md describes its protocol.
 
 import { Buffer } from "node:buffer";
-import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import * as scatter from "../src/index.js";
 
@@ -68,8 +67,8 @@ const guards = ({ when, signal }) => ({ when: when?.map(toCondition), signal });
 
 /** @type {Record<string, (command: Command) => Promise<unknown>>} */
 const commands = {
-  async connect({ servers, token_file, timeout_ms: timeoutMs, attempt_timeout_ms: attemptTimeoutMs }) {
-    client = new Client({ servers, token: () => readFileSync(token_file, "utf8"), timeoutMs, attemptTimeoutMs });
+  async connect({ servers, allow_plaintext_token, timeout_ms: timeoutMs, attempt_timeout_ms: attemptTimeoutMs }) {
+    client = new Client({ servers, allowPlaintextToken: allow_plaintext_token, timeoutMs, attemptTimeoutMs });
   },
   async cancel({ target }) {
     running.get(target)?.abort();

@@ -111,6 +111,11 @@ export type ClientOptions = {
      */
     token?: string | TokenSource | undefined;
     /**
+     * Sends the token without TLS to other hosts too. By default, a
+     * call throws a `TypeError`.
+     */
+    allowPlaintextToken?: boolean | undefined;
+    /**
      * The time for a request with its retries: 30 s by default, at most 300 s.
      */
     timeoutMs?: number | undefined;

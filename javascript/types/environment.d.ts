@@ -1,9 +1,15 @@
 /**
  * Returns a function that gets and validates the current token.
  * @param {string | TokenSource} source
+ * @param {string} [exposed] A server that must not get a token.
  * @returns {() => Promise<string>}
  */
-export function tokenSource(source?: string | TokenSource): () => Promise<string>;
+export function tokenSource(source?: string | TokenSource, exposed?: string): () => Promise<string>;
+/**
+ * Returns whether requests to a server cross the network unencrypted.
+ * @param {string} url
+ */
+export function isExposed(url: string): boolean;
 /**
  * Returns the base URLs of the servers, without a final slash.
  * @param {string | readonly string[] | undefined} servers

@@ -3,8 +3,9 @@
 import os
 import re
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit
@@ -22,13 +23,38 @@ class Server(NamedTuple):
     def __str__(self) -> str:
         return f"{'https' if self.tls else 'http'}://{self.host_header}{self.base_path}"
 
+    def is_local(self) -> bool:
+        try:
+            address = ip_address(self.host)
+        except ValueError:
+            return f".{self.host.rstrip('.')}".endswith(".localhost")
+        mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
+        return (mapped or address).is_loopback or address.is_unspecified
+
 
 def default_token() -> str:
     if not (file := os.environ.get("SCATTER_TOKEN_FILE")):
         return os.environ.get("SCATTER_TOKEN", "")
-    if not (token := Path(file).read_text().strip()):
+    # A decoding error would contain the token.
+    if not (token := Path(file).read_text("utf-8-sig", errors="replace").strip()):
         raise ValueError(f"the token file {file} is empty; write a token to it, or unset SCATTER_TOKEN_FILE")
     return token
+
+
+def token_source(token: str | Callable[[], str], servers: list[Server], allow_plaintext: bool) -> Callable[[], str]:
+    """Returns a function that gets the current token, and raises unless every server may receive it."""
+    exposed = None if allow_plaintext else next((it for it in servers if not (it.tls or it.is_local())), None)
+
+    def current() -> str:
+        text = (token() if callable(token) else token).strip()
+        if not (text.isascii() and text.isprintable()):
+            raise ValueError("the token must be one line of ASCII")
+        if text and exposed:
+            remedies = "use an https:// address, or pass allow_plaintext_token=True"
+            raise ValueError(f"tokens are sent only over TLS or to localhost, not to {exposed}; {remedies}")
+        return text
+
+    return current
 
 
 def parse_servers(urls: str | Iterable[str] | None, authority: str | Path | ssl.SSLContext | None) -> list[Server]:

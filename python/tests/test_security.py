@@ -8,7 +8,7 @@ import pytest
 from blocking import Connect
 from proxy import Proxy
 from scatter_client import Client, RefusedError, UnavailableError
-from scatter_client._servers import parse_servers
+from scatter_client._servers import parse_servers, token_source
 from secure_cluster import SecureCluster
 
 
@@ -29,6 +29,20 @@ def test_an_authority_is_needed_and_implies_https(
 def test_the_authority_variable_keeps_the_scheme(cluster: SecureCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SCATTER_AUTHORITY", cluster.file("authority.pem"))
     assert [str(server) for server in parse_servers("localhost:1", None)] == ["http://localhost:1"]
+
+
+@pytest.mark.parametrize("host", ["127.1.2.3", "[::1]", "[::ffff:127.0.0.1]", "0.0.0.0", "LocalHost.", "a.localhost"])
+def test_a_local_host_gets_the_token_without_tls(host: str) -> None:
+    assert token_source("secret", parse_servers(host, None), False)() == "secret"
+
+
+@pytest.mark.parametrize(
+    "host", ["192.0.2.1", "[::ffff:192.0.2.1]", "127.0.0.1.test", "localhost.test", "notlocalhost"]
+)
+def test_another_host_gets_the_token_only_with_tls(host: str) -> None:
+    assert token_source("secret", parse_servers(f"https://{host}", None), False)() == "secret"
+    with pytest.raises(ValueError, match="allow_plaintext_token"):
+        token_source("secret", parse_servers(host, None), False)()
 
 
 def test_a_certificate_must_name_its_host(proxy: Proxy, connect: Connect) -> None:

@@ -214,3 +214,16 @@ def test_refusals_are_explained_and_keep_the_edit(page: Page, team: Team, other:
     save(page)
     expect_saved(page)
     assert team.get("search-cache/1") == b"xy"
+
+
+def test_a_token_needs_consent_without_tls(page: Page, team: Team) -> None:
+    page.open(f"{team.url}/ui/")
+    page.run("""
+        Object.defineProperty(window, "isSecureContext", { value: false });
+        window.asked = 0;
+        window.confirm = () => ++asked > 1;
+    """)
+    log_in(page, team.token)
+    assert page.run("return [asked, sessionStorage.length]") == [1, 0]
+    log_in(page, team.token)
+    page.expect("#user", "search")

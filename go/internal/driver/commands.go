@@ -26,7 +26,7 @@ func (d *driver) session(c command) *scatter.Session {
 
 func (d *driver) connect(c command) (err error) {
 	d.client, err = scatter.New(scatter.Config{
-		Servers: c.Servers, Authority: c.Authority, TokenFile: c.TokenFile,
+		Servers: c.Servers, AllowPlaintextToken: c.AllowPlaintextToken,
 		Timeout: c.Timeout.duration(), AttemptTimeout: c.AttemptTimeout.duration(),
 	})
 	return err

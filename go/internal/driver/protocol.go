@@ -15,11 +15,10 @@ type command struct {
 	ID int    `json:"id"`
 	Op string `json:"op"`
 
-	Servers        []string     `json:"servers"`
-	Authority      string       `json:"authority"`
-	TokenFile      string       `json:"token_file"`
-	Timeout        milliseconds `json:"timeout_ms"`
-	AttemptTimeout milliseconds `json:"attempt_timeout_ms"`
+	Servers             []string     `json:"servers"`
+	AllowPlaintextToken bool         `json:"allow_plaintext_token"`
+	Timeout             milliseconds `json:"timeout_ms"`
+	AttemptTimeout      milliseconds `json:"attempt_timeout_ms"`
 
 	Key      []byte   `json:"key"`
 	Keys     [][]byte `json:"keys"`

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { test } from "node:test";
-import { parseServers, tokenSource } from "../../src/environment.js";
+import { isExposed, parseServers, tokenSource } from "../../src/environment.js";
 import { Client, If, Op } from "../../src/index.js";
 import { connect, written } from "./fake.js";
 
@@ -46,6 +46,22 @@ test("server addresses are normalized, and bad ones rejected", () => {
   for (const bad of ["", "a,", "ftp://a", "http://a?b", "a:port", "http://user:secret@a", []]) {
     assert.throws(() => parseServers(bad), /^TypeError(?!.*secret)/);
   }
+});
+
+test("only TLS and the local host keep a token from the network", () => {
+  const safe = "https://a,127.1.2.3,2130706433,[::1],[::ffff:127.0.0.1],0.0.0.0,[::],LocalHost.,a.localhost";
+  assert.deepEqual(parseServers(safe).filter(isExposed), []);
+  const exposed = parseServers("192.0.2.1,[::ffff:192.0.2.1],[::ffff:7f:1],127.0.0.1.test,localhost.test,notlocalhost");
+  assert.deepEqual(exposed.filter(isExposed), exposed);
+});
+
+test("a token that appears later is not sent without TLS either", async () => {
+  let token = "";
+  const { client, requests } = connect(written, { token: () => token, allowPlaintextToken: undefined });
+  await client.put("a", "b");
+  token = "secret";
+  await assert.rejects(client.put("a", "b"), /^TypeError(?!.*secret).*allowPlaintextToken/);
+  assert.equal(requests.length, 1);
 });
 
 test("an invalid token does not appear in the error", async () => {

@@ -30,7 +30,7 @@ export function connect(answers, options = {}) {
     const answer = /** @type {Answer} */ (script[Math.min(requests.push(request), script.length) - 1]);
     return answer(request);
   };
-  return { client: new Client({ servers: "a,b", token: "", fetch, ...options }), requests };
+  return { client: new Client({ servers: "a,b", token: "", allowPlaintextToken: true, fetch, ...options }), requests };
 }
 
 /** @param {string | object} body */

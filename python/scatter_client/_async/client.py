@@ -11,7 +11,7 @@ from .._fences import Conditions
 from .._mirror import Mirror
 from .._replies import parsing
 from .._rows import Data, Entry, Usage, query, to_bytes, to_entry, to_keys, to_text, to_ttl, to_usage
-from .._servers import default_token, parse_servers
+from .._servers import default_token, parse_servers, token_source
 from .._steps import If, Op, Owner, Result
 from .._watch import Event
 from .batches import commit, delete_prefix, get, read
@@ -32,6 +32,7 @@ class AsyncClient:
     Args:
         servers: URLs of gateways or nodes, as a list or separated by commas. The default is $SCATTER_GATEWAY.
         token: A token, or a function that returns one. The default is from $SCATTER_TOKEN_FILE or $SCATTER_TOKEN.
+        allow_plaintext_token: Sends the token without TLS to other hosts too. By default, a call raises `ValueError`.
         authority: A PEM file of root CAs, or an SSL context. The default is $SCATTER_AUTHORITY, or the system's CAs.
             With this argument, an address without a scheme means HTTPS.
         timeout: The time for one request with its retries, at most 300.
@@ -43,12 +44,14 @@ class AsyncClient:
         servers: str | Iterable[str] | None = None,
         *,
         token: str | Callable[[], str] = default_token,
+        allow_plaintext_token: bool = False,
         authority: str | Path | ssl.SSLContext | None = None,
         timeout: float = 30,
         attempt_timeout: float = 5,
     ) -> None:
-        source = token if callable(token) else lambda: token
-        self._transport = Transport(parse_servers(servers, authority), source, timeout, attempt_timeout)
+        parsed = parse_servers(servers, authority)
+        source = token_source(token, parsed, allow_plaintext_token)
+        self._transport = Transport(parsed, source, timeout, attempt_timeout)
 
     async def __aenter__(self) -> Self:
         return self

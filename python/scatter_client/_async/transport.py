@@ -106,9 +106,7 @@ class Transport:
         await self.scheduler.aclose()
 
     def credentials(self) -> dict[str, str]:
-        token = self.token().strip()
-        if not (token.isascii() and token.isprintable()):
-            raise ValueError("the token must be one line of ASCII")
+        token = self.token()
         return {"Authorization": f"Bearer {token}"} if token else {}
 
     def fail_over(self, connection: Connection, failure: Failure, attempts: Attempts) -> None:

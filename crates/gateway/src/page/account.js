@@ -15,6 +15,8 @@ const ALL_KEYS = { prefix: "", read: true, write: true, singleKey: false };
 export const client = new Client({
   servers: GATEWAY,
   token: () => sessionStorage.getItem(TOKEN) ?? "",
+  // The login form asks the user before it accepts a token without TLS.
+  allowPlaintextToken: true,
   timeoutMs: TIMEOUT_MS,
 });
 

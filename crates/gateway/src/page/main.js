@@ -17,6 +17,7 @@ import { toVisible } from "./text.js";
 
 const RETRY_MS = 3000;
 const MAX_TRAIL_FOLDERS = 8;
+const EXPOSURE = "This page was loaded without TLS, so others on the network can read a token that you enter.";
 const VIEWS = { list: folderView, key: keyView, new: createView };
 
 const [token, jump] = [byId("token", HTMLInputElement), byId("jump-to", HTMLInputElement)];
@@ -42,8 +43,7 @@ function showLogin(problem) {
   byId("confirm", HTMLDialogElement).close();
   document.body.classList.add("locked");
   document.title = "Scatter keys";
-  const exposure = "This page was loaded without TLS, so others on the network can read a token that you enter.";
-  update(byId("login-problem", HTMLElement), problem, !isSecureContext && notice("warn", "No encryption", exposure));
+  update(byId("login-problem", HTMLElement), problem, !isSecureContext && notice("warn", "No encryption", EXPOSURE));
   logOut.hidden = !opened;
   token.focus();
 }
@@ -136,6 +136,7 @@ byId("login", HTMLFormElement).addEventListener("submit", (event) => {
   const typed = token.value.trim();
   token.value = "";
   if (!/^[!-~]+$/.test(typed)) return showLogin(explain(new RangeError("a token is ASCII without spaces")));
+  if (!isSecureContext && !confirm(`${EXPOSURE} Send it anyway?`)) return;
   setToken(typed);
   start();
 });
