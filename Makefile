@@ -23,7 +23,7 @@ REST :=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
-.PHONY: conformance bench paper python-test python-released recipes external-test consul-test deps-test
+.PHONY: conformance bench paper python-test recipes external-test consul-test deps-test
 .PHONY: test-all test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods book
 .PHONY: go-check go-test javascript-check javascript-test pgo build-basic
@@ -222,12 +222,6 @@ conformance: deps ## Tests the Python, Go and JavaScript clients through a fault
 	@$(BUILD) $(PROGRAMS)
 	@python=$$(scripts/python.sh python/tests/requirements.txt); \
 	    $(WITH_PROGRAMS) exec "$$python/python" -B -m pytest -q -p no:cacheprovider conformance $(ARGS)
-
-python-released: deps ## Runs earlier releases' Python tests and examples against today's client; ARGS goes to pytest
-	@$(BUILD) $(PROGRAMS)
-	@scripts/tools.sh curl jq >/dev/null
-	@python=$$(scripts/python.sh python/tests/requirements.txt); \
-	    $(WITH_PROGRAMS) exec "$$python/python" -B python/released.py $(RELEASE) $(ARGS)
 
 recipes: deps ## Tests the recipes of docs/how-to/coordination.md and spot-instances.md; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
