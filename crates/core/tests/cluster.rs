@@ -2,7 +2,7 @@
 
 mod holds;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, address, config};
 use bytes::Bytes;
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
@@ -23,7 +23,11 @@ fn written(cluster: &Cluster, request: RequestId) -> bool {
 
 #[test]
 fn three_nodes_elect_a_leader_and_decide() {
-    let mut cluster = Cluster::bootstrap("ABC");
+    let mut cluster = Cluster::empty();
+    for letter in "ABC".chars() {
+        cluster.add(letter, address(letter), "ABC", "ABC", Config { read_mode: ReadMode::Lease, ..config(letter) });
+        cluster.start(letter);
+    }
     cluster.quiet = true;
     cluster.run(1500);
     let leader = cluster.leader().expect("a leader is elected");
@@ -68,7 +72,7 @@ fn former_leader_keeps_staleness_bound() {
     let group = cluster.group();
     let gate = cluster.process(leader).node.read_gate(group).unwrap();
     let fresh = gate.fresh().expect("a former leader has a staleness bound");
-    let lease = crate::harness::config(leader).lease;
+    let lease = config(leader).lease;
     assert!(fresh.after(lease) >= left && fresh <= left.after(lease), "{fresh:?} {left:?}");
 }
 
@@ -109,10 +113,10 @@ fn change_with_stale_version_is_rejected() {
 fn with_slow_snapshot() -> (Cluster, char) {
     let mut cluster = Cluster::empty();
     for letter in "ABCD".chars() {
-        let mut config = crate::harness::config(letter);
+        let mut config = config(letter);
         (config.snapshot_chunk_bytes, config.log_retain_slots) = (256, 0);
         config.change_timeout = Duration::from_millis(250);
-        cluster.add(letter, crate::harness::address(letter), if letter == 'D' { "" } else { "ABC" }, "ABC", config);
+        cluster.add(letter, address(letter), if letter == 'D' { "" } else { "ABC" }, "ABC", config);
         cluster.start(letter);
     }
     cluster.quiet = true;
@@ -124,6 +128,7 @@ fn with_slow_snapshot() -> (Cluster, char) {
         assert!(written(&cluster, request));
     }
     "ABC".chars().for_each(|letter| cluster.flush(letter));
+    cluster.network.extra_latency_ms = 30;
     (cluster, leader)
 }
 
@@ -147,7 +152,7 @@ fn change_times_out_on_stalled_learner() {
     assert_eq!(cluster.replies.get(&request), None);
     // D still replies, but stops storing snapshot chunks.
     cluster.hold_apply('D', true);
-    cluster.run(450);
+    cluster.run(600);
     let given_up =
         |reply: &Reply| matches!(reply, Reply::Refused(Refused::GivenUp(text)) if text.contains("stay learners"));
     assert!(cluster.replies.get(&request).is_some_and(given_up), "{:?}", cluster.replies.get(&request));
@@ -157,12 +162,7 @@ fn change_times_out_on_stalled_learner() {
 /// aborted. A leader without a lease must first confirm its leadership, because a newer leader may know the transfer.
 #[test]
 fn unknown_operation_is_reported_aborted_after_quorum_check() {
-    let mut cluster = Cluster::empty();
-    for letter in "ABC".chars() {
-        let config = Config { read_mode: ReadMode::Quorum, ..crate::harness::config(letter) };
-        cluster.add(letter, crate::harness::address(letter), "ABC", "ABC", config);
-    }
-    "ABC".chars().for_each(|letter| cluster.start(letter));
+    let mut cluster = Cluster::bootstrap("ABC");
     cluster.quiet = true;
     cluster.run(1500);
     let leader = cluster.leader().unwrap();

@@ -4,7 +4,7 @@ mod releases;
 mod windows;
 
 use crate::harness::network::{Fate, Rule};
-use crate::harness::{Cluster, address, config};
+use crate::harness::{Cluster, address, config, shipped_level};
 use scatter_core::command::Outcome;
 use scatter_core::effects::{ApplierTask, Refused, Reply};
 use scatter_core::node::{RebuildStatus, Shortage};
@@ -29,7 +29,7 @@ fn random(seed: u64) -> String {
 
 /// Returns a cluster in which `A` leads `B` and `C`, and `D` is spare. The group has the keys `p/10` to `p/49`.
 fn filled(value: fn(u64) -> String) -> Cluster {
-    filled_at(FeatureLevel::FIRST, 4000, value)
+    filled_at(shipped_level(), 4000, value)
 }
 
 /// Returns settings with which a flush truncates nearly the whole log.
@@ -256,7 +256,7 @@ fn replica_neither_leads_nor_counts_as_rebuilt_before_its_backlog_is_applied() {
 fn interrupted_copy_is_not_charged_twice() {
     let mut cluster = rebuilding();
     set_spare(&mut cluster, 'C', SIZE * 5 / 4);
-    (0..10).for_each(|_| pass_chunks(&mut cluster));
+    (0..3).for_each(|_| pass_chunks(&mut cluster));
     set_spare(&mut cluster, 'C', SIZE * 3 / 4);
     assert_eq!(rebuild(&cluster), Some(RebuildStatus::Running));
     cluster.crash('A');

@@ -1,5 +1,6 @@
 //! Tests that the applier counts a group's keys and bytes incrementally, while it keeps applying entries.
 
+use crate::harness::new_group;
 use bytes::Bytes;
 use scatter_core::Input;
 use scatter_core::applier::Applier;
@@ -11,7 +12,7 @@ use scatter_core::group::{Configuration, Correction, GroupState, Limits, Member,
 use scatter_core::ring::Key;
 use scatter_core::store::map::MapStore;
 use scatter_core::time::{Instant, LogTime};
-use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, TabletId};
+use scatter_core::types::{ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, TabletId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ fn applier(groups: u64) -> Applier<MapStore> {
     for group in (1..=groups).map(GroupId) {
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
-        let genesis = GroupState::genesis(ClusterId(1), group, configuration, LogTime(1_000_000));
+        let genesis = new_group(group, configuration, LogTime(1_000_000));
         let state = GroupState { has_exact_counts: false, keys: 50, bytes: 7, ..genesis };
         let name = ReplicaName { group, node: NodeId(1), incarnation: Incarnation(1) };
         StateMachine::create(store.clone(), name, state, TabletId(group.0)).unwrap();

@@ -8,7 +8,6 @@
 //! scripts by a part of their path. `GOLDEN_DIR` names another directory of scripts.
 //!
 //! ```text
-//! early-defaults                  uses feature level 1, leases and separate heartbeats, not the shipped defaults
 //! set [NODE] SETTING VALUE        changes a setting for nodes that start later
 //! bootstrap A B C                 starts the initial members, which are also the seeds
 //! add D [at C] [founders ..]      starts a new node, optionally at C's address or as an initial member
@@ -92,7 +91,6 @@ use std::time::Duration;
 struct Runner {
     cluster: Cluster,
     founders: String,
-    has_early_defaults: bool,
     settings: Vec<(Option<char>, String, u64)>,
     saved: BTreeMap<char, (Disk, MapStore)>,
 }
@@ -165,22 +163,11 @@ fn damage(cluster: &mut Cluster, node: char, key: &str) {
 
 impl Runner {
     fn new() -> Self {
-        Self {
-            cluster: Cluster::empty(),
-            founders: String::new(),
-            has_early_defaults: false,
-            settings: Vec::new(),
-            saved: BTreeMap::new(),
-        }
+        Self { cluster: Cluster::empty(), founders: String::new(), settings: Vec::new(), saved: BTreeMap::new() }
     }
 
     fn config(&self, letter: char) -> Config {
         let mut config = config(letter);
-        if !self.has_early_defaults {
-            // Fixed election timeouts let a script know which node wins.
-            config =
-                Config { election_min: config.election_min, election_max: config.election_max, ..Config::default() };
-        }
         for (scope, name, value) in &self.settings {
             if scope.is_none_or(|scope| scope == letter) {
                 set(&mut config, name, *value);
@@ -197,7 +184,6 @@ impl Runner {
 
     fn setup_command(&mut self, words: &[&str]) {
         match words {
-            ["early-defaults"] => self.has_early_defaults = true,
             ["set", name, value] => self.settings.push((None, (*name).to_owned(), value.parse().unwrap())),
             ["set", node, name, value] => {
                 self.settings.push((Some(node_letter(node)), (*name).to_owned(), value.parse().unwrap()));

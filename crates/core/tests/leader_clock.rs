@@ -2,6 +2,7 @@
 
 use crate::harness::Cluster;
 use crate::harness::network::{Fate, Rule};
+use crate::harness::shipped_level;
 use bytes::Bytes;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
@@ -15,7 +16,7 @@ fn at(byte: u8) -> Position {
 }
 
 fn bootstrap(read_mode: ReadMode) -> (Cluster, char, GroupId) {
-    bootstrap_at(FeatureLevel::APPLY_FIXES, read_mode)
+    bootstrap_at(shipped_level(), read_mode)
 }
 
 fn bootstrap_at(feature_level: FeatureLevel, read_mode: ReadMode) -> (Cluster, char, GroupId) {
@@ -190,7 +191,7 @@ fn ttl_keeps_running_during_undecided_transfer() {
 #[test]
 fn member_removal_waits_until_source_knows_outcome() {
     let (mut cluster, leader, source, _) = two_groups();
-    let config = Config { feature_level: FeatureLevel::APPLY_FIXES, ..crate::harness::config('D') };
+    let config = crate::harness::config('D');
     cluster.add('D', crate::harness::address('D'), "", "ABC", config);
     cluster.start('D');
     let [down, other]: [char; 2] = "CBA".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
@@ -222,7 +223,7 @@ fn member_removal_waits_until_source_knows_outcome() {
 #[test]
 fn writes_continue_while_change_waits_for_source() {
     let (mut cluster, leader, _, _) = two_groups();
-    let config = Config { feature_level: FeatureLevel::APPLY_FIXES, ..crate::harness::config('D') };
+    let config = crate::harness::config('D');
     cluster.add('D', crate::harness::address('D'), "", "ABC", config);
     cluster.start('D');
     let [down, other]: [char; 2] = "CBA".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
@@ -307,7 +308,7 @@ fn rolling_restart_does_not_extend_ttl() {
 /// The time in the entries that follow an undecided one can count twice after a leader change.
 #[test]
 fn group_that_can_have_sessions_pipelines_little_time() {
-    for (level, entries) in [(FeatureLevel::CUTS, 4), (FeatureLevel::SESSIONS, 3)] {
+    for (level, entries) in [(FeatureLevel::CUTS, 4), (shipped_level(), 3)] {
         let (mut cluster, leader, _) = bootstrap_at(level, ReadMode::Quorum);
         cluster.run(100);
         let before = cluster.status(leader).unwrap().decided;
@@ -449,13 +450,7 @@ fn replaced_barrier_does_not_shorten_new_ttl() {
     let without = |node, more: &[Rule]| [&[lost(node, '*', None), lost('*', node, None)], more].concat();
     let [second, third]: [char; 2] =
         "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
-    cluster.add(
-        'D',
-        crate::harness::address('D'),
-        "",
-        "ABC",
-        Config { feature_level: FeatureLevel::APPLY_FIXES, ..crate::harness::config('D') },
-    );
+    cluster.add('D', crate::harness::address('D'), "", "ABC", crate::harness::config('D'));
     cluster.start('D');
     cluster.run(1_000);
     cluster.network.rules = vec![lost('*', '*', None)];

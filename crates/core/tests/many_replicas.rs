@@ -3,7 +3,6 @@
 use crate::harness::network::{Fate, Rule};
 use crate::harness::{Cluster, address, config, id};
 use scatter_core::Config;
-use scatter_core::config::ReadMode;
 use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
@@ -48,7 +47,7 @@ fn heartbeats_slow_down_only_with_many_replicas() {
 fn coalescing(many_replicas: usize) -> (Cluster, Vec<GroupId>) {
     let mut cluster = Cluster::empty();
     for letter in "ABC".chars() {
-        let config = Config { many_replicas, coalesce_heartbeats: true, read_mode: ReadMode::Quorum, ..config(letter) };
+        let config = Config { many_replicas, ..config(letter) };
         cluster.add(letter, address(letter), "ABC", "ABC", config);
     }
     "ABC".chars().for_each(|letter| cluster.start(letter));

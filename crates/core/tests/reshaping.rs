@@ -3,6 +3,7 @@
 //! A reference node applies every entry at once. A lagging node applies its groups in random order, with snapshots,
 //! crashes, store failures and lost replicas. Both nodes must have equal data at equal slots, and no records may leak.
 
+use crate::harness::{new_group, shipped_level};
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -21,7 +22,7 @@ use scatter_core::store::{Store, StoreError};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::txn::{self, Action, Branch, Commit, Decision, Part, Transaction, TxnCommand, Vote};
 use scatter_core::types::{
-    ClientId, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version,
+    ClientId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -147,9 +148,13 @@ fn open(store: &MapStore, boots: u64) -> Applier<MapStore> {
 
 impl World {
     fn new() -> Self {
+        Self::at(shipped_level())
+    }
+
+    fn at(feature_level: FeatureLevel) -> Self {
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
-        let state = GroupState::genesis(ClusterId(1), FIRST, configuration, LogTime(1_000_000));
+        let state = GroupState { feature_level, ..new_group(FIRST, configuration, LogTime(1_000_000)) };
         let store = MapStore::new();
         let (mut reference, mut behind) = (open(&MapStore::new(), 1), open(&store, 2));
         for applier in [&mut reference, &mut behind] {
@@ -264,9 +269,8 @@ impl World {
         self.append(group, EntryKind::Expire, advance_micros, body);
     }
 
-    /// Raises the group to `FeatureLevel::APPLY_FIXES`.
     fn raise(&mut self, group: GroupId) {
-        self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::APPLY_FIXES.to_bytes());
+        self.append(group, EntryKind::FeatureLevel, 0, shipped_level().to_bytes());
     }
 
     /// Writes a key. `lane` holds the client ID and sequence number by which the group detects duplicates.
@@ -579,8 +583,13 @@ impl World {
     }
 }
 
-fn run(steps: &[Step]) -> [usize; 4] {
-    let mut world = World::new();
+/// A new cluster's log begins at the first level, and `Step::Raise` leaves it.
+fn initial_level() -> impl Strategy<Value = FeatureLevel> {
+    prop_oneof![Just(shipped_level()), Just(FeatureLevel::FIRST)]
+}
+
+fn run(level: FeatureLevel, steps: &[Step]) -> [usize; 4] {
+    let mut world = World::at(level);
     for step in steps {
         world.take(step);
         world.check();
@@ -592,13 +601,16 @@ fn run(steps: &[Step]) -> [usize; 4] {
 
 proptest! {
     #[test]
-    fn lagging_node_converges(steps in proptest::collection::vec(step(), 1..120)) {
-        run(&steps);
+    fn lagging_node_converges(level in initial_level(), steps in proptest::collection::vec(step(), 1..120)) {
+        run(level, &steps);
     }
 
     #[test]
-    fn lagging_node_converges_with_transactions(steps in proptest::collection::vec(step_or_transaction(), 1..120)) {
-        run(&steps);
+    fn lagging_node_converges_with_transactions(
+        level in initial_level(),
+        steps in proptest::collection::vec(step_or_transaction(), 1..120),
+    ) {
+        run(level, &steps);
     }
 }
 
@@ -610,7 +622,7 @@ fn generator_covers_all_cases() {
     let mut coverage = [0; 4];
     for _ in 0..40 {
         let steps = steps.new_tree(&mut runner).unwrap().current();
-        for (sum, count) in coverage.iter_mut().zip(run(&steps)) {
+        for (sum, count) in coverage.iter_mut().zip(run(shipped_level(), &steps)) {
             *sum += count;
         }
     }
@@ -665,7 +677,6 @@ fn source_snapshot_omits_target_writes() {
 #[test]
 fn repartition_halves_negative_estimate_as_signed() {
     let mut world = World::new();
-    world.raise(FIRST);
     let (target, source) = (FIRST, GroupId(2));
     let upper = (0..KEYS).filter(|index| key(*index).position().0[0] >= 0x80);
     let all: Vec<(u32, Option<u64>, bool)> = upper.take(6).map(|key| (key, Some(1), false)).collect();
@@ -685,11 +696,8 @@ fn repartition_halves_negative_estimate_as_signed() {
 /// releases behave alike.
 #[test]
 fn duplicate_write_is_not_reapplied_after_merge() {
-    for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::APPLY_FIXES, "later")] {
-        let mut world = World::new();
-        if level == FeatureLevel::APPLY_FIXES {
-            world.raise(FIRST);
-        }
+    for (level, holds) in [(FeatureLevel::FIRST, "second"), (shipped_level(), "later")] {
+        let mut world = World::at(level);
         world.split(FIRST, 0x80);
         let (target, source) = (FIRST, GroupId(2));
         let lower = |index: &u32| key(*index).position().0[0] < 0x80;

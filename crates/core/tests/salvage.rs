@@ -1,5 +1,6 @@
 //! Tests `salvage` on nodes that have crashed before their data store flushed all log entries.
 
+use crate::harness::new_group;
 use scatter_core::applier::Applier;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation, Write};
@@ -15,9 +16,7 @@ use scatter_core::store::overlay::Overlay;
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::txn::{Action, Commit, Part, Prepare, Transaction, TxnCommand, TxnId, Vote};
-use scatter_core::types::{
-    ClientId, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version,
-};
+use scatter_core::types::{ClientId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -63,8 +62,7 @@ impl Disk {
     fn new(roles: &[Role]) -> Self {
         let store = MapStore::new();
         let mut applier = Applier::open(store.clone(), Limits::default(), &[].into(), 1, Duration::ZERO).unwrap();
-        let mut state = Box::new(GroupState::genesis(ClusterId(1), LOW, configuration(1, roles), LogTime(1)));
-        state.feature_level = FeatureLevel::GROWTH;
+        let state = Box::new(new_group(LOW, configuration(1, roles), LogTime(1)));
         applier.execute(&ApplierTask::Create { replica: replica(LOW), state }, Instant(1)).unwrap();
         let node = NodeRecord {
             node: NodeId(1),

@@ -1,5 +1,6 @@
 //! Tests of snapshot transfer (abandoned, reordered and corrupt chunks), key expiry, and replicas that share a store.
 
+use crate::harness::new_group;
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
@@ -9,15 +10,15 @@ use scatter_core::command::{Command, CommandOutcome, Condition, Idempotency, Lan
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{
-    BufferLimits, Chunk, Configuration, Expiry, GroupState, Limits, Member, Role, SnapshotError, SnapshotSink,
-    StateMachine, highest_tablet, read, unused_spans,
+    BufferLimits, Chunk, Configuration, Expiry, Limits, Member, Role, SnapshotError, SnapshotSink, StateMachine,
+    highest_tablet, read, unused_spans,
 };
 use scatter_core::ring::Key;
 use scatter_core::store::map::{Fault, MapBatch, MapStore, MapView};
 use scatter_core::store::{Batch, BulkLoad, Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{
-    ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, TabletId, Version,
+    ClientId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, TabletId, Version,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ fn create(store: &MapStore, group: u64, tablet: u64) -> StateMachine<MapStore> {
     let member =
         Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: "127.0.0.1:1".into() };
     let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
-    let state = GroupState::genesis(ClusterId(1), GroupId(group), configuration, LogTime(START));
+    let state = new_group(GroupId(group), configuration, LogTime(START));
     StateMachine::create(store.clone(), name(group), state, TabletId(tablet)).unwrap()
 }
 

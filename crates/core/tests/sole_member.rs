@@ -1,5 +1,6 @@
 //! A group's only member has lost the record of one key.
 
+use crate::harness::new_group;
 use bytes::Bytes;
 use scatter_core::applier::Applier;
 use scatter_core::codec::Encode;
@@ -7,17 +8,13 @@ use scatter_core::command::{Command, CommandOutcome, Condition, Operation, Outco
 use scatter_core::durable::RecoveredReplica;
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::{
-    Configuration, Expiry, GroupState, Limits, Lookup, Member, Role, StateMachine, needs_lost_record,
-};
+use scatter_core::group::{Configuration, Expiry, Limits, Lookup, Member, Role, StateMachine, needs_lost_record};
 use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::store::map::MapStore;
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::{Instant, LogTime};
-use scatter_core::types::{
-    ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot,
-};
+use scatter_core::types::{ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
@@ -68,7 +65,7 @@ fn intact(roles: &[Role]) -> (MapStore, Applier<MapStore>) {
         |(node, role): (u64, &Role)| Member { node: NodeId(node), incarnation, role: *role, address: String::new() };
     let configuration =
         Configuration { version: ConfigurationVersion(1), members: (1..).zip(roles).map(member).collect() };
-    let state = Box::new(GroupState::genesis(ClusterId(1), GROUP, configuration, LogTime(1)));
+    let state = Box::new(new_group(GROUP, configuration, LogTime(1)));
     let (mut applier, replica) = (open(&store), ReplicaName { group: GROUP, node: NodeId(1), incarnation });
     applier.execute(&ApplierTask::Create { replica, state }, Instant(1)).unwrap();
     apply(&mut applier, &["a", "b", "lost", "z"].map(|name| put(name, "old")), false);

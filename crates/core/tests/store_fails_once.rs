@@ -3,6 +3,7 @@
 //! A reference node produces the entries and snapshots. Two other nodes receive identical work, and one of them has a
 //! flaky store. Their outputs and final states must be equal.
 
+use crate::harness::new_group;
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
@@ -19,9 +20,7 @@ use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::map::{MapBatch, MapStore, MapView};
 use scatter_core::store::{Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
-use scatter_core::types::{
-    ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot, Version,
-};
+use scatter_core::types::{ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot, Version};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -139,7 +138,7 @@ fn open<S: Store>(store: S) -> Applier<S> {
 fn genesis() -> ApplierTask {
     let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
     let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
-    let state = GroupState::genesis(ClusterId(1), FIRST, configuration, LogTime(1_000_000));
+    let state = new_group(FIRST, configuration, LogTime(1_000_000));
     ApplierTask::Create { replica: name(FIRST), state: Box::new(state) }
 }
 

@@ -3,6 +3,7 @@
 //! Messages are delayed, duplicated and lost, and groups act on stale views of their neighbours. The validation of the
 //! entries alone must preserve the ring's invariants.
 
+use crate::harness::new_group;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -12,7 +13,7 @@ use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTrans
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::time::LogTime;
 use scatter_core::types::{
-    ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, OperationCounter, RangeVersion, Slot, Version,
+    ConfigurationVersion, GroupId, Incarnation, NodeId, OperationCounter, RangeVersion, Slot, Version,
 };
 use std::collections::BTreeMap;
 
@@ -157,7 +158,7 @@ impl Ring {
             address: String::new(),
         };
         let configuration = Configuration { version: ConfigurationVersion(1), members: (1..4).map(member).collect() };
-        let first = GroupState::genesis(ClusterId(1), GroupId(1), configuration, LogTime(1_000));
+        let first = new_group(GroupId(1), configuration, LogTime(1_000));
         let groups = BTreeMap::from([(GroupId(1), GroupState { keys: 1 << 20, ..first })]);
         Self { groups, next_group: 2, ..Self::default() }
     }

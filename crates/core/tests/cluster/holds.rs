@@ -21,7 +21,7 @@ fn cluster_with(change: impl Fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::empty();
     cluster.quiet = true;
     for letter in "ABC".chars() {
-        let mut config = Config { feature_level: FeatureLevel::CUTS, ..harness::config(letter) };
+        let mut config = harness::config(letter);
         change(&mut config);
         cluster.add(letter, harness::address(letter), "ABC", "ABC", config);
         cluster.start(letter);
@@ -107,7 +107,7 @@ fn writes_wait_for_the_pin_and_every_member_keeps_a_view() {
 
 #[test]
 fn range_read_does_not_interrupt_a_cut() {
-    let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::INTEGRITY);
+    let mut cluster = cluster();
     let (mark, to) = (cluster.hold(id(1), 2_000), scatter_core::cut::MAX_FLOOR.next());
     cluster.submit(CutAction::RaiseRevision { to });
     cluster.run(ROUND_MS);
@@ -121,7 +121,7 @@ fn pause(reader: u64) -> CutAction {
 
 #[test]
 fn readers_share_a_pause_and_resume_before_the_writes() {
-    let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::RETENTION);
+    let mut cluster = cluster();
     let Ok(CutOutcome::Paused { mark: paused, .. }) = cluster.execute(pause(1)) else { panic!("no pause") };
     let put = cluster.put('A', "k", "v");
     cluster.execute(pause(2)).unwrap();
@@ -141,7 +141,7 @@ fn readers_share_a_pause_and_resume_before_the_writes() {
 
 #[test]
 fn readers_that_never_resume_starve_neither_writers_nor_cuts() {
-    let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::RETENTION);
+    let mut cluster = cluster();
     let (mut paused_ms, mut total_ms) = (0, 0);
     while total_ms < 12_000 {
         cluster.submit(pause(total_ms));
@@ -333,7 +333,7 @@ fn cut_works_until_the_disks_are_completely_full() {
 
 #[test]
 fn mark_ends_the_pause_and_shares_the_budget_of_cuts() {
-    let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::RETENTION);
+    let mut cluster = cluster();
     let held = cluster.hold(id(1), 2_000);
     let (put, to) = (cluster.put('A', "a", "1"), held.revision.next());
     cluster.run(1_000);

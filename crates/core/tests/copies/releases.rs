@@ -6,7 +6,7 @@ use scatter_core::message::{Message, PeerMessage};
 /// Runs `test` with the leader `A` and the `member` at either release. Its second argument is true if both are new.
 fn for_each_pairing(member: char, test: impl Fn(&mut Cluster, bool)) {
     for old in [&[][..], &['A'], &[member], &['A', member]] {
-        let mut cluster = filled_at(FeatureLevel::GROWTH, 4000, random);
+        let mut cluster = filled(random);
         assert_eq!(cluster.leader(), Some('A'));
         cluster.network.old_wire.extend(old);
         cluster.network.trace_all = true;

@@ -5,6 +5,7 @@ use super::{
 };
 use crate::harness::Cluster;
 use crate::harness::network::{Fate, Rule};
+use crate::harness::shipped_level;
 use scatter_core::Input;
 use scatter_core::effects::ApplierTask;
 use scatter_core::group::snapshot::WindowRequest;
@@ -61,7 +62,7 @@ fn rule(kind: &str, fate: Fate) -> Rule {
 
 #[test]
 fn copy_takes_few_round_trips_and_sends_each_chunk_once() {
-    let (mut old, mut new) = (copying(FeatureLevel(8)), copying(FeatureLevel::GROWTH));
+    let (mut old, mut new) = (copying(FeatureLevel(8)), copying(shipped_level()));
     assert!(finish(&mut old) >= 90, "a sender at level 8 may not know the requests of a window");
     assert!(finish(&mut new) <= 11);
     assert_eq!(chunks_sent(&new), chunks_sent(&old));
@@ -71,7 +72,7 @@ fn copy_takes_few_round_trips_and_sends_each_chunk_once() {
 fn lost_window_costs_one_timeout() {
     for kind in ["SnapshotPull", "SnapshotChunk"] {
         for round in 0..10 {
-            let mut cluster = copying(FeatureLevel::GROWTH);
+            let mut cluster = copying(shipped_level());
             cluster.run(round * ROUND_TRIP_MS + 10);
             cluster.network.rules.push(rule(kind, Fate::Lost));
             cluster.run(ROUND_TRIP_MS);
@@ -85,7 +86,7 @@ fn lost_window_costs_one_timeout() {
 #[test]
 fn reordered_and_duplicated_messages_cost_no_timeout() {
     for seed in 0..8 {
-        let (mut cluster, mut rng) = (copying(FeatureLevel::GROWTH), Rng::new(seed));
+        let (mut cluster, mut rng) = (copying(shipped_level()), Rng::new(seed));
         cluster.network.extra_latency_ms = 0;
         cluster.run(ROUND_TRIP_MS / 2 - 1);
         for _ in 0..1000 {
@@ -105,7 +106,7 @@ fn reordered_and_duplicated_messages_cost_no_timeout() {
 
 #[test]
 fn slow_store_stops_the_sender() {
-    let mut cluster = copying(FeatureLevel::GROWTH);
+    let mut cluster = copying(shipped_level());
     cluster.run(5 * ROUND_TRIP_MS + 10);
     cluster.hold_apply('C', true);
     cluster.trace.clear();
@@ -119,7 +120,7 @@ fn slow_store_stops_the_sender() {
 fn busy_applier_needs_no_second_copy() {
     // With the larger size, the waiting chunk is the last one.
     for chunk_bytes in [CHUNK_BYTES, 1 << 20] {
-        let mut cluster = copying_chunks(FeatureLevel::GROWTH, chunk_bytes);
+        let mut cluster = copying_chunks(shipped_level(), chunk_bytes);
         cluster.hold_apply('C', true);
         cluster.network.extra_latency_ms = 0;
         cluster.run(15_000);
@@ -133,7 +134,7 @@ fn busy_applier_needs_no_second_copy() {
 
 #[test]
 fn hung_applier_does_not_pin_the_log() {
-    let mut cluster = copying(FeatureLevel::GROWTH);
+    let mut cluster = copying(shipped_level());
     let slot = cluster.status('A').unwrap().applied;
     cluster.hold_apply('C', true);
     cluster.network.extra_latency_ms = 0;
@@ -146,7 +147,7 @@ fn hung_applier_does_not_pin_the_log() {
 
 #[test]
 fn copy_survives_a_link_that_becomes_slow() {
-    let mut cluster = copying(FeatureLevel::GROWTH);
+    let mut cluster = copying(shipped_level());
     cluster.run(5 * ROUND_TRIP_MS + 10);
     let window = cluster.network.due(u64::MAX);
     assert!(window.len() >= 16);
@@ -159,7 +160,7 @@ fn copy_survives_a_link_that_becomes_slow() {
 
 #[test]
 fn log_stays_pinned_after_requests_beyond_the_end() {
-    let mut cluster = copying(FeatureLevel::GROWTH);
+    let mut cluster = copying(shipped_level());
     let slot = cluster.status('A').unwrap().applied;
     finish(&mut cluster);
     cluster.network.extra_latency_ms = 0;
@@ -173,7 +174,7 @@ fn log_stays_pinned_after_requests_beyond_the_end() {
 
 #[test]
 fn copies_from_one_sender_share_one_window() {
-    let mut cluster = filled_at(FeatureLevel::GROWTH, CHUNK_BYTES, random);
+    let mut cluster = filled_at(shipped_level(), CHUNK_BYTES, random);
     write(&mut cluster, 50..100, random);
     cluster.reshape('A', cluster.group(), "split", AdminOperation::Split { at: key("p/55").position() });
     cluster.run(5000);
@@ -194,7 +195,7 @@ fn copies_from_one_sender_share_one_window() {
 
 #[test]
 fn sender_bounds_its_pending_reads_and_unpins_on_release() {
-    let mut cluster = filled_at(FeatureLevel::GROWTH, CHUNK_BYTES, random);
+    let mut cluster = filled_at(shipped_level(), CHUNK_BYTES, random);
     let (group, to, now) = (cluster.group(), cluster.status('C').unwrap().replica, cluster.clock('A').instant);
     let applier = &mut cluster.process('A').applier;
     let mut request = |snapshot, cursor| {

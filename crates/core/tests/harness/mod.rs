@@ -22,14 +22,14 @@ use scatter_core::command::Outcome;
 use scatter_core::cut::CutOutcome;
 use scatter_core::durable::Write;
 use scatter_core::effects::{ApplierTask, Apply, Reply};
-use scatter_core::group::Limits;
+use scatter_core::group::{Configuration, GroupState, Limits};
 use scatter_core::node::{Boot, ReplicaStatus};
 use scatter_core::ring::Key;
 use scatter_core::store::Store;
 use scatter_core::store::map::MapStore;
-use scatter_core::time::{Instant, Now, Wall};
-use scatter_core::types::{FeatureLevel, GroupId, NodeId, RequestId, Slot, WriteId};
-use scatter_core::{BootstrapConfig, Config, Input, Node, ReadMode};
+use scatter_core::time::{Instant, LogTime, Now, Wall};
+use scatter_core::types::{ClusterId, FeatureLevel, GroupId, NodeId, RequestId, Slot, WriteId};
+use scatter_core::{BootstrapConfig, Config, Input, Node};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -117,18 +117,21 @@ pub(crate) fn address(letter: char) -> String {
     format!("{}:7000", letter.to_lowercase())
 }
 
-/// Returns a node's default settings. `A` has the shortest election timeout.
+/// Returns the shipped settings, except for a fixed election timeout, which lets a test know the winner. `A` has the
+/// shortest.
 pub(crate) fn config(letter: char) -> Config {
     let timeout = Duration::from_millis(280 + 30 * id(letter).0);
-    Config {
-        coalesce_heartbeats: false,
-        election_min: timeout,
-        election_max: timeout,
-        feature_level: FeatureLevel::FIRST,
-        read_mode: ReadMode::Lease,
-        drift_ppm: 10_000,
-        ..Config::default()
-    }
+    Config { election_min: timeout, election_max: timeout, ..Config::default() }
+}
+
+/// Returns the feature level that a cluster reaches by default.
+pub(crate) fn shipped_level() -> FeatureLevel {
+    Config::default().feature_level
+}
+
+/// Returns the state of a new cluster's first group, once that group has reached the shipped feature level.
+pub(crate) fn new_group(group: GroupId, configuration: Configuration, log_time: LogTime) -> GroupState {
+    GroupState { feature_level: shipped_level(), ..GroupState::genesis(ClusterId(1), group, configuration, log_time) }
 }
 
 impl Cluster {

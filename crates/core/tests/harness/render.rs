@@ -162,9 +162,11 @@ pub(crate) fn entry(names: &Names, entry: &Entry) -> String {
             Configuration::from_all(body).map_or("malformed".to_owned(), |it| configuration(&it))
         }
         EntryKind::Expire => "expire".to_owned(),
-        EntryKind::FeatureLevel => {
-            FeatureLevel::from_all(body).map_or("malformed".to_owned(), |it| format!("level {it}"))
-        }
+        EntryKind::FeatureLevel => match FeatureLevel::from_all(body) {
+            Ok(level) if level == super::shipped_level() => "newest level".to_owned(),
+            Ok(level) => format!("level {level}"),
+            Err(_) => "malformed".to_owned(),
+        },
         EntryKind::Links
         | EntryKind::Split
         | EntryKind::TransferBegin

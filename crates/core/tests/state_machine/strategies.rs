@@ -1,11 +1,11 @@
 //! Proptest strategies for test steps. A spec describes an entry, but omits the versions that depend on the group's
 //! state. Those versions are filled in when the entry is built.
 
+use crate::harness::shipped_level;
 use crate::state_machine::fixtures::{GROUP, KEYS, START, key};
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::ring::{KeyRange, Position};
-use scatter_core::types::FeatureLevel;
 
 #[derive(Clone, Debug)]
 pub(crate) enum ConditionSpec {
@@ -148,7 +148,7 @@ fn spec() -> impl Strategy<Value = EntrySpec> {
         8 => proptest::collection::vec(command(), 0..6).prop_map(EntrySpec::Commands),
         4 => proptest::option::of(0..KEYS).prop_map(EntrySpec::Expire),
         1 => (0u64..3).prop_map(EntrySpec::Configuration),
-        1 => prop_oneof![0..FeatureLevel::GROWTH.0, Just(FeatureLevel::GROWTH.0)].prop_map(EntrySpec::FeatureLevel),
+        1 => prop_oneof![0..shipped_level().0, Just(shipped_level().0)].prop_map(EntrySpec::FeatureLevel),
         1 => proptest::collection::vec(link(), 0..3).prop_map(EntrySpec::Links),
         1 => (any::<u8>(), proptest::bool::weighted(0.8)).prop_map(|(at, fits)| EntrySpec::Split(at, fits)),
         1 => (any::<u8>(), any::<bool>(), proptest::bool::weighted(0.8))

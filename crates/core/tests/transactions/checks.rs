@@ -22,7 +22,7 @@ fn command(step: CheckStep) -> CutCommand {
 }
 
 fn three_voters() -> Ring {
-    let mut ring = Ring::with(&[], Limits::default(), FeatureLevel::INTEGRITY);
+    let mut ring = Ring::new(&[]);
     let Configuration { version, members } = ring.state(FIRST).configuration.clone();
     let members = (1..=3).map(|node| Member { node: NodeId(node), ..members[0].clone() }).collect();
     ring.append(FIRST, EntryKind::Configuration, &Configuration { version: version.next(), members });

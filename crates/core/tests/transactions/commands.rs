@@ -41,7 +41,7 @@ fn late_prepare_is_not_applied_again() {
 
 #[test]
 fn abort_outlasts_its_lane() {
-    let mut ring = Ring::with(&[], Limits { max_lanes: 1, ..Limits::default() }, FeatureLevel::TRANSACTIONS);
+    let mut ring = Ring::limited(&[], Limits { max_lanes: 1, ..Limits::default() });
     let ahead = TxnId { revision: Version(500), ..id(1) };
     assert_eq!(ring.send(&TxnCommand::Abort { id: ahead, anchor: key(9) }), TxnOutcome::Settled { decision: None });
     assert_eq!(ring.send(&commit(ahead, &[1], &[9])), TxnOutcome::Aborted);
@@ -94,7 +94,7 @@ fn add_sees_the_writes_of_its_batch() {
 #[test]
 fn full_group_still_finishes_transactions() {
     let limits = Limits { max_transaction_bytes: 1, ..Limits::default() };
-    let mut ring = Ring::with(&[], limits, FeatureLevel::TRANSACTIONS);
+    let mut ring = Ring::limited(&[], limits);
     ring.send(&lock(1, &[1]));
     assert_eq!(ring.send(&lock(2, &[2])), TxnOutcome::Full);
     assert!(matches!(ring.send(&lock(1, &[1])), TxnOutcome::Prepared { .. }));

@@ -40,7 +40,7 @@ fn intents_are_released_unless_the_commit_is_in_doubt() {
 
 #[test]
 fn lost_reply_and_evicted_lane_do_not_repeat_the_transaction() {
-    let mut ring = Ring::with(&[5], Limits { max_lanes: 1, ..Limits::default() }, FeatureLevel::TRANSACTIONS);
+    let mut ring = Ring::limited(&[5], Limits { max_lanes: 1, ..Limits::default() });
     let coordinator = ring.begin(each(&[1, 9], add(1)));
     let ending = ring.drive(coordinator, |ring, call| {
         if is_commit(call) {
@@ -126,7 +126,7 @@ fn reader_notices_a_key_that_came_and_went() {
 
 #[test]
 fn stale_revision_is_renewed() {
-    let mut ring = Ring::with(&[5], Limits { max_lanes: 1, ..Limits::default() }, FeatureLevel::TRANSACTIONS);
+    let mut ring = Ring::limited(&[5], Limits { max_lanes: 1, ..Limits::default() });
     (0..4).for_each(|_| _ = ring.run(each(&[1, 9], add(1))).unwrap());
     assert_eq!(ring.values(&[1, 9]), ["4", "4"]);
     assert_eq!(ring.records().0, 0);

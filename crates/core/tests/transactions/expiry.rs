@@ -1,17 +1,23 @@
 //! A key does not expire while it is locked, and locks do not keep it alive.
 
+use crate::harness::shipped_level;
 use crate::transactions::fixtures::{add, commit, each, id, key, lock, prepare, release};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
 use bytes::Bytes;
 use scatter_core::Input;
 use scatter_core::effects::ApplierTask;
 use scatter_core::entry::EntryKind;
+use scatter_core::group::Limits;
 use scatter_core::txn::{Action, OpResult, Routes, TxnOutcome};
 use scatter_core::types::{FeatureLevel, GroupId};
 
 /// Returns a ring in which key 1 has the value 5 and a TTL of one second.
 fn with_ttl() -> Ring {
-    let mut ring = Ring::new(&[5]);
+    with_ttl_at(shipped_level())
+}
+
+fn with_ttl_at(level: FeatureLevel) -> Ring {
+    let mut ring = Ring::with(&[5], Limits::default(), level);
     ring.run(each(&[1], Action::Add { by: 5, ttl_ms: Some(1_000) })).unwrap();
     ring
 }
@@ -73,12 +79,11 @@ fn proposed_expiry_skips_a_key_that_was_locked_meanwhile() {
 #[test]
 fn proposed_expiry_judges_a_rewritten_key_by_its_current_deadline() {
     for (level, write, left) in [
-        (FeatureLevel::INTEGRITY, add(1), "-"),
-        (FeatureLevel::INTEGRITY, Action::Put { value: "7".into(), ttl_ms: Some(1) }, "7"),
+        (shipped_level(), add(1), "-"),
+        (shipped_level(), Action::Put { value: "7".into(), ttl_ms: Some(1) }, "7"),
         (FeatureLevel::SESSIONS, add(1), "6"),
     ] {
-        let mut ring = with_ttl();
-        ring.append(FIRST, EntryKind::FeatureLevel, &level);
+        let mut ring = with_ttl_at(level);
         advance(&mut ring, 1_250);
         let body = due(&mut ring, FIRST);
         ring.run(each(&[1], write)).unwrap();

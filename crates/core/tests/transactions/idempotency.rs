@@ -1,5 +1,6 @@
 //! The lifetime and the scope of idempotency records.
 
+use crate::harness::shipped_level;
 use crate::transactions::expiry::expire;
 use crate::transactions::fixtures::{add, commit, each, extended, id, key, plain_put};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
@@ -48,7 +49,7 @@ fn pass(ring: &mut Ring, group: GroupId, seconds: u64) {
 
 #[test]
 fn records_outlast_140_000_newer_keys() {
-    let mut ring = Ring::with(&[], Limits::default(), FeatureLevel::RETENTION);
+    let mut ring = Ring::new(&[]);
     let horizon = |ring: &Ring| ring.machine(FIRST).idempotency_horizon().as_secs();
     ring.send(&commit_once(1, 0, add(1)));
     let first = ring.apply(FIRST, &put_once(0, 0));
@@ -70,7 +71,7 @@ fn records_outlast_140_000_newer_keys() {
 
 #[test]
 fn full_group_refuses_only_new_keys() {
-    let mut ring = Ring::with(&[], small_limits(), FeatureLevel::RETENTION);
+    let mut ring = Ring::limited(&[], small_limits());
     ring.send(&commit_once(1, 0, add(1)));
     let firsts = [1, 2].map(|name| ring.apply(FIRST, &put_once(0, name)));
     pass(&mut ring, FIRST, 600);
@@ -100,7 +101,7 @@ fn group_splits_at_a_lower_rate_than_fills_it() {
 
 #[test]
 fn limit_holds_while_a_seal_prevents_eviction() {
-    let mut ring = Ring::with(&[5], small_limits(), FeatureLevel::RETENTION);
+    let mut ring = Ring::limited(&[5], small_limits());
     assert!((0..3).all(|name| is_written(ring.apply(FIRST, &put_once(4, name)))));
     pass(&mut ring, FIRST, 700);
     ring.seal(FIRST, SECOND, KeyRange { start: key(3).position(), end: key(5).position() });
@@ -112,7 +113,7 @@ fn limit_holds_while_a_seal_prevents_eviction() {
 #[test]
 fn records_keep_their_age_through_range_changes_restarts_and_snapshots() {
     let limits = Limits { max_idempotency_records: 1, ..Limits::default() };
-    let mut ring = Ring::with(&[], limits.clone(), FeatureLevel::RETENTION);
+    let mut ring = Ring::limited(&[], limits.clone());
     let firsts = [0, 1].map(|name| ring.apply(FIRST, &put_once(9, name)));
     pass(&mut ring, FIRST, 300);
     ring.split(&key(5));
@@ -186,7 +187,7 @@ fn a_write_is_recorded_exactly_if_it_would_not_be_executed() {
             outcome != TxnOutcome::IdempotencyMismatch && !is_replayed(outcome)
         }
     };
-    for level in [FeatureLevel::INTEGRITY, FeatureLevel::RETENTION] {
+    for level in [FeatureLevel::INTEGRITY, shipped_level()] {
         for (first, second) in writes.iter().flat_map(|first| writes.iter().map(move |second| (first, second))) {
             let mut ring = Ring::with(&[], Limits::default(), level);
             let query = match second {
@@ -223,7 +224,7 @@ fn evict(ring: &mut Ring) -> u64 {
 
 #[test]
 fn surplus_expires_in_batches_without_further_writes() {
-    let mut ring = after_burst(&[], 1_500, FeatureLevel::GROWTH);
+    let mut ring = after_burst(&[], 1_500, shipped_level());
     let newest = [0, 1].map(|name| ring.apply(FIRST, &put_once(0, name)));
     let written = ring.state(FIRST).log_time;
     ring.restart();
@@ -239,7 +240,7 @@ fn surplus_expires_in_batches_without_further_writes() {
 
 #[test]
 fn surplus_stays_while_it_is_young_sealed_or_estimated() {
-    let mut ring = after_burst(&[5], 10, FeatureLevel::GROWTH);
+    let mut ring = after_burst(&[5], 10, shipped_level());
     pass(&mut ring, FIRST, 659);
     assert_eq!(evict(&mut ring), 10);
     pass(&mut ring, FIRST, 1);
@@ -248,7 +249,7 @@ fn surplus_stays_while_it_is_young_sealed_or_estimated() {
     ring.end_transfer(FIRST, false);
     assert_eq!(evict(&mut ring), 2);
 
-    let mut ring = after_burst(&[], 10, FeatureLevel::GROWTH);
+    let mut ring = after_burst(&[], 10, shipped_level());
     ring.apply(FIRST, &put_once(0, 0));
     pass(&mut ring, FIRST, 660);
     ring.split(&key(3));

@@ -1,5 +1,6 @@
 //! Simulates one node that leads every group of a ring. An entry is decided as soon as a test appends it.
 
+use crate::harness::shipped_level;
 use crate::transactions::fixtures::{id, key};
 use bytes::Bytes;
 use scatter_core::applier::Applier;
@@ -61,9 +62,14 @@ impl Routes for Ring {
 impl Ring {
     /// Creates a ring in which a new group begins at each of the given keys.
     pub(crate) fn new(boundaries: &[usize]) -> Self {
-        Self::with(boundaries, Limits::default(), FeatureLevel::SESSIONS)
+        Self::limited(boundaries, Limits::default())
     }
 
+    pub(crate) fn limited(boundaries: &[usize], limits: Limits) -> Self {
+        Self::with(boundaries, limits, shipped_level())
+    }
+
+    /// Creates a ring for a test of an older feature level.
     pub(crate) fn with(boundaries: &[usize], limits: Limits, feature_level: FeatureLevel) -> Self {
         let (node, incarnation, store, now) = (NodeId(1), Incarnation(1), MapStore::new(), Instant(0));
         let members = vec![Member { node, incarnation, role: Role::Voter, address: String::new() }];

@@ -9,14 +9,13 @@ use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::FileFailurePersistence::WithSource;
 use scatter_core::attributes::{Attributes, Lifetime};
-use scatter_core::group::Limits;
 use scatter_core::ring::Key;
 use scatter_core::time::LogTime;
 use scatter_core::txn::{
     Action, Branch, Coordinator, KeyRow, MAX_INLINE_BYTES, OpError, OpErrorKind, OpResult, Routes, Test, Transaction,
     TxnFailure, TxnOutcome, TxnResult,
 };
-use scatter_core::types::{FeatureLevel, GroupId, Version};
+use scatter_core::types::{GroupId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 const KEYS: usize = 6;
@@ -233,7 +232,7 @@ fn execute(ring: &mut Ring, request: &Request, client: u64, seen: &mut BTreeSet<
 
 /// Returns the names of the cases that occurred.
 fn check(requests: Vec<Request>) -> BTreeSet<&'static str> {
-    let mut ring = Ring::with(&[2, 4], Limits::default(), FeatureLevel::INTEGRITY);
+    let mut ring = Ring::new(&[2, 4]);
     let (mut specification, mut seen, mut client) = (Specification::default(), BTreeSet::new(), 0);
     for mut request in requests {
         for (key, test) in &mut request.transaction.conditions {

@@ -12,14 +12,14 @@ use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::effects::ApplierTask;
 use scatter_core::entry::EntryKind;
-use scatter_core::group::{Census, Limits, SLICE_BYTES, UsageClass};
+use scatter_core::group::{Census, SLICE_BYTES, UsageClass};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::serving::{MAX_REPORT_TALLIES, PrefixCount, UsageMeter, UsageRefusal};
 use scatter_core::session::SessionId;
 use scatter_core::store::map::{Fault, MapView};
 use scatter_core::store::{Read, Store, StoreError, Visit};
 use scatter_core::txn::{Action, Routes, Transaction};
-use scatter_core::types::{FeatureLevel, GroupId, Version};
+use scatter_core::types::{GroupId, Version};
 use scatter_core::usage::{GroupUsage, PartitionQuery, PartitionUsage, Prefix, Purpose, Totals, UsageQuery, sum, top};
 use std::cell::Cell;
 use std::time::Duration;
@@ -40,7 +40,7 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let ring = Ring::with(&[], Limits::default(), FeatureLevel::RETENTION);
+        let ring = Ring::new(&[]);
         Self { ring, meter: UsageMeter::default(), counts: Vec::new() }
     }
 

@@ -28,7 +28,7 @@ const TINY: u32 = 1;
 const LARGE: u32 = 1 << 20;
 
 fn ring(boundaries: &[usize], reply_bytes: u32) -> Ring {
-    let mut ring = Ring::with(boundaries, Limits::default(), FeatureLevel::RETENTION);
+    let mut ring = Ring::new(boundaries);
     ring.watches = WatchServer::new(&mut ring.applier, WatchLimits { reply_bytes, ..WatchLimits::default() }, ring.now);
     ring
 }
@@ -330,7 +330,8 @@ fn reads_of_one_key_subscribe_briefly_and_leave_room_for_watches() {
 #[test]
 fn raises_share_an_entry_from_level_7_and_fit_on_a_low_disk() {
     let raise = |to| CutCommand { at: Position::first(), action: CutAction::RaiseRevision { to: Version(to) } };
-    assert_eq!(Ring::new(&[]).apply(FIRST, &raise(9)), Outcome::Malformed);
+    let mut old = Ring::with(&[], Limits::default(), FeatureLevel::SESSIONS);
+    assert_eq!(old.apply(FIRST, &raise(9)), Outcome::Malformed);
     let (mut ring, commands) = (ring(&[], LARGE), [9, 5, u64::MAX].map(|to| raise(to).to_bytes()).to_vec());
     ring.append(FIRST, EntryKind::Commands, &commands);
     assert_eq!(ring.state(FIRST).revision, Version(9));

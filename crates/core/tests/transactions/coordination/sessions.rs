@@ -3,6 +3,7 @@
 mod attributes;
 
 use super::reader::Reader;
+use crate::harness::shipped_level;
 use crate::transactions::fixtures::{commit, each, id, key, keys, plain_put, prepare, put, release};
 use crate::transactions::ring::{Ending, FIRST, Ring, SECOND, TIMEOUT, txn_outcome};
 use bytes::Bytes;
@@ -37,7 +38,7 @@ pub(crate) fn try_create(ring: &mut Ring, nonce: u64, owner: &'static str) -> Re
 
 /// Returns a ring of two groups with one session.
 fn setup(limits: Limits) -> (Ring, SessionId) {
-    let mut ring = Ring::with(&[5], limits, FeatureLevel::SESSIONS);
+    let mut ring = Ring::limited(&[5], limits);
     let session = try_create(&mut ring, 1, "").unwrap();
     assert_eq!(ring.owner(&session.key()), Some(SECOND));
     (ring, session)
@@ -77,6 +78,11 @@ fn pass(ring: &mut Ring, id: SessionId, millis: u64) {
     ring.try_append(ring.owner(&id.key()).unwrap(), EntryKind::Expire, millis * 1_000, body).unwrap();
 }
 
+/// Like [`pass`], in steps that are too short to count as an outage.
+fn elapse(ring: &mut Ring, id: SessionId, millis: u64) {
+    (0..2).for_each(|_| pass(ring, id, millis / 2));
+}
+
 fn prune(ring: &mut Ring) {
     ring.tick(100);
     ring.tick(1_000);
@@ -88,9 +94,9 @@ fn expiry_deletes_the_keys_that_are_still_bound() {
     let (mut ring, session) = setup(Limits::default());
     assert_eq!(ring.run(bound(&[1, 2, 9], session)).unwrap().results, vec![OpResult::Bound { created: true }; 3]);
     ring.run(each(&[2], put("kept"))).unwrap();
-    pass(&mut ring, session, 2_000);
+    elapse(&mut ring, session, 2_000);
     assert!(is_kept_alive(&mut ring, session));
-    pass(&mut ring, session, 2_000);
+    elapse(&mut ring, session, 2_000);
     ring.restart();
     let mut reader = Reader::live(&mut ring, Scan::all());
     pass(&mut ring, session, 250);
@@ -106,10 +112,10 @@ fn session_keeps_its_remaining_time_in_a_group_with_another_clock() {
     ring.run(bound(&[1], session)).unwrap();
     ring.try_append(FIRST, EntryKind::Noop, 60_000_000, Bytes::new()).unwrap();
     ring.merge(SECOND);
-    pass(&mut ring, session, 2_000);
+    elapse(&mut ring, session, 2_000);
     assert!(is_kept_alive(&mut ring, session));
     ring.audit();
-    pass(&mut ring, session, 2_250);
+    elapse(&mut ring, session, 2_250);
     ring.settle();
     assert_eq!(ring.values(&[1]), ["-"]);
 }
@@ -118,11 +124,11 @@ fn session_keeps_its_remaining_time_in_a_group_with_another_clock() {
 fn outage_pauses_only_the_end_of_a_session() {
     for (level, gaps, remaining) in [
         (FeatureLevel::SESSIONS, &[60_000][..], None),
-        (FeatureLevel::INTEGRITY, &[60_000], Some(8_000)),
-        (FeatureLevel::INTEGRITY, &[8_500], Some(6_500)),
-        (FeatureLevel::INTEGRITY, &[7_000, 1_900, 1_900], Some(4_200)),
-        (FeatureLevel::INTEGRITY, &[7_000, 1_900, 1_900, 60_000], Some(3_700)),
-        (FeatureLevel::INTEGRITY, &[60_000; 18], None),
+        (shipped_level(), &[60_000], Some(8_000)),
+        (shipped_level(), &[8_500], Some(6_500)),
+        (shipped_level(), &[7_000, 1_900, 1_900], Some(4_200)),
+        (shipped_level(), &[7_000, 1_900, 1_900, 60_000], Some(3_700)),
+        (shipped_level(), &[60_000; 18], None),
     ] {
         let mut ring = Ring::with(&[], Limits::default(), level);
         let create = SessionCommand::Create { nonce: 1, owner: Bytes::new(), ttl_ms: 15_000 };
@@ -280,7 +286,7 @@ fn client_cannot_use_the_lane_of_revocations() {
 
 #[test]
 fn user_has_a_share_of_the_sessions_and_sees_no_others() {
-    let mut ring = Ring::with(&[], Limits { max_sessions: 4, ..Limits::default() }, FeatureLevel::SESSIONS);
+    let mut ring = Ring::limited(&[], Limits { max_sessions: 4, ..Limits::default() });
     let created: Vec<_> =
         (1..).zip(["a", "a", "a", "b", "c", "d"]).map(|it| try_create(&mut ring, it.0, it.1)).collect();
     assert_eq!(created[2], Err(SessionOutcome::Limited { limit: SessionLimit::OwnerSessions }));
@@ -308,7 +314,7 @@ fn commands_are_malformed_below_their_feature_level() {
 
 #[test]
 fn scan_after_a_recovery_deletes_orphans_and_restores_bindings() {
-    let mut ring = Ring::with(&[5], Limits::default(), FeatureLevel::INTEGRITY);
+    let mut ring = Ring::new(&[5]);
     let [gone, live] = [1, 2].map(|nonce| try_create(&mut ring, nonce, "").unwrap());
     ring.run(each(&[0, 6], put(vec![0; 1 << 20]))).unwrap();
     for (id, indexes) in [(gone, [1, 8]), (live, [2, 9])] {
@@ -341,7 +347,7 @@ fn open(is_permanent: bool) -> SessionCommand {
 
 #[test]
 fn permanent_session_lasts_until_it_is_ended() {
-    let mut ring = Ring::with(&[5], Limits::default(), FeatureLevel::RETENTION);
+    let mut ring = Ring::new(&[5]);
     let SessionOutcome::Alive { info } = send(&mut ring, open(true)) else { panic!() };
     let outlive_ttl = |ring: &mut Ring, id| (0..4).for_each(|_| pass(ring, id, 1_000));
     let changes: [fn(&mut Ring); 3] = [|_| {}, |ring| ring.restart(), |ring| ring.merge(SECOND)];

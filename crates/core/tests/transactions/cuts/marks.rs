@@ -1,6 +1,7 @@
 //! Marks over the whole ring.
 
 use super::{ID, at_start};
+use crate::harness::shipped_level;
 use crate::transactions::fixtures::{key, plain_put};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
 use scatter_core::cut::{Cut, CutAction, CutCommand, CutCoordinator, CutFailure, CutKind};
@@ -17,7 +18,7 @@ fn coordinator(kind: CutKind, request: u64) -> CutCoordinator {
 impl Ring {
     /// Returns a ring whose second group begins at key 5, and has far higher versions than the first.
     pub(in crate::transactions) fn skewed() -> Self {
-        let mut ring = Self::with(&[5], Limits::default(), FeatureLevel::RETENTION);
+        let mut ring = Self::new(&[5]);
         ring.route(&CutCommand { at: key(5).position(), action: CutAction::RaiseFloor { above: AHEAD } }).unwrap();
         ring
     }
@@ -87,7 +88,7 @@ fn mark_below_its_level_pauses_no_group() {
 
 #[test]
 fn mark_below_its_level_or_above_all_versions_is_malformed() {
-    for (level, to) in [(FeatureLevel::INTEGRITY, AHEAD), (FeatureLevel::RETENTION, Version(u64::MAX))] {
+    for (level, to) in [(FeatureLevel::INTEGRITY, AHEAD), (shipped_level(), Version(u64::MAX))] {
         let mut ring = Ring::with(&[], Limits::default(), level);
         let CutAction::Pin { id, held, decisions, ttl_ms } = ring.hold(ID).action else { panic!("not a pin") };
         assert_eq!(ring.route(&at_start(CutAction::Mark { id, held, decisions, ttl_ms, to })), None);

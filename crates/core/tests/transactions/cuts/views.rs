@@ -9,12 +9,12 @@ use proptest::test_runner::FileFailurePersistence::WithSource;
 use scatter_core::attributes::Lifetime;
 use scatter_core::codec::Encode;
 use scatter_core::cut::CutCursor;
-use scatter_core::group::{Limits, read_page};
+use scatter_core::group::read_page;
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::store::Store;
 use scatter_core::txn::{Action, Routes, Test, Transaction, TxnCommand};
-use scatter_core::types::{FeatureLevel, Version};
+use scatter_core::types::Version;
 
 const KEYS: usize = 12;
 
@@ -106,7 +106,7 @@ proptest! {
         (before, after) in (reshapes(), reshapes()),
         (max_rows, bytes, records, keys_only) in (0..9u32, 0..60u32, 0..9u32, any::<bool>()),
     ) {
-        let mut ring = Ring::with(&[4, KEYS], Limits::default(), FeatureLevel::INTEGRITY);
+        let mut ring = Ring::new(&[4, KEYS]);
         // Real log times are far from zero, so the offset of a merge cannot make a deadline negative.
         ring.groups().into_iter().for_each(|group| ring.advance_log_time(group, u32::MAX));
         ring.run(Transaction { then: stored, ..Transaction::default() }).unwrap();

@@ -15,12 +15,6 @@ use scatter_core::watch::Start;
 
 const EXPIRE: OnEnd = OnEnd::Expire { ttl_ms: 1_000 };
 
-fn upgraded() -> (Ring, SessionId) {
-    let mut ring = Ring::with(&[5], Limits::default(), FeatureLevel::INTEGRITY);
-    let session = try_create(&mut ring, 1, "").unwrap();
-    (ring, session)
-}
-
 fn held(indexes: &[usize], session: SessionId, on_end: OnEnd) -> Transaction {
     each(indexes, extended("held", "m", Lifetime::Bound { session, permit: Version(0), on_end }))
 }
@@ -40,7 +34,7 @@ fn row(ring: &mut Ring, index: usize) -> KeyRow {
 
 #[test]
 fn end_of_a_session_deletes_keeps_or_expires_each_key() {
-    let (mut ring, session) = upgraded();
+    let (mut ring, session) = setup(Limits::default());
     let [_, kept, expiring] = [(1, OnEnd::Delete), (2, OnEnd::Keep), (3, EXPIRE)]
         .map(|(index, on_end)| ring.run(held(&[index], session, on_end)).unwrap().version);
     ring.restart();
@@ -71,7 +65,7 @@ fn end_of_a_session_deletes_keeps_or_expires_each_key() {
 #[test]
 fn retained_put_keeps_its_binding_through_pruning_and_the_end_of_the_session() {
     for (on_end, value) in [(OnEnd::Delete, "-"), (OnEnd::Keep, "updated")] {
-        let (mut ring, session) = upgraded();
+        let (mut ring, session) = setup(Limits::default());
         let created = ring.run(held(&[1], session, on_end)).unwrap().version;
         run(&mut ring, retained(&[1, 9]), None, None).unwrap();
         let resolution = ring.resolver.take_calls().remove(0);
@@ -92,7 +86,7 @@ fn retained_put_keeps_its_binding_through_pruning_and_the_end_of_the_session() {
 
 #[test]
 fn retained_puts_cannot_keep_a_key_bound_to_an_ended_session() {
-    let (mut ring, session) = upgraded();
+    let (mut ring, session) = setup(Limits::default());
     let created = ring.run(held(&[1], session, OnEnd::Keep)).unwrap().version;
     ring.send(&prepare(1, retained(&[1])));
     end(&mut ring, session);
@@ -105,7 +99,7 @@ fn retained_puts_cannot_keep_a_key_bound_to_an_ended_session() {
 
 #[test]
 fn one_entry_rewrites_a_bounded_size_of_kept_keys() {
-    let (mut ring, session) = upgraded();
+    let (mut ring, session) = setup(Limits::default());
     let lifetime = Lifetime::Bound { session, permit: Version(0), on_end: OnEnd::Keep };
     let all = Vec::from_iter(10..19);
     all.iter().for_each(|index| _ = ring.run(each(&[*index], extended(vec![7; 2 << 20], "", lifetime))).unwrap());
@@ -136,7 +130,7 @@ fn one_entry_rewrites_a_bounded_size_of_kept_keys() {
 
 #[test]
 fn revoke_without_progress_waits_for_the_next_round() {
-    let (mut ring, session) = upgraded();
+    let (mut ring, session) = setup(Limits::default());
     ring.run(held(&[1], session, OnEnd::Keep)).unwrap();
     send(&mut ring, SessionCommand::End { session: named(session) });
     let revoke = ring.resolver.take_calls().remove(0);
@@ -149,7 +143,7 @@ fn revoke_without_progress_waits_for_the_next_round() {
 
 #[test]
 fn extended_put_needs_a_valid_permit() {
-    let (mut ring, session) = upgraded();
+    let (mut ring, session) = setup(Limits::default());
     let permit = permit(&mut ring, session, &[1]);
     end(&mut ring, session);
     assert_eq!(run(&mut ring, held(&[1], session, OnEnd::Keep), None, Some(permit)), Err(TxnFailure::SessionNotFound));
@@ -158,7 +152,7 @@ fn extended_put_needs_a_valid_permit() {
 
 #[test]
 fn cut_has_only_the_kept_keys_of_a_session() {
-    let (mut ring, session) = upgraded();
+    let (mut ring, session) = setup(Limits::default());
     let created = ring.run(held(&[0, 1], session, OnEnd::Keep)).unwrap().version;
     ring.run(held(&[2, 7], session, EXPIRE)).unwrap();
     // These writes remain intents in the first group.
@@ -178,7 +172,7 @@ fn cut_has_only_the_kept_keys_of_a_session() {
 
 #[test]
 fn snapshot_of_merged_groups_has_the_attributes_and_counts_the_metadata() {
-    let (mut ring, session) = upgraded();
+    let (mut ring, session) = setup(Limits::default());
     ring.try_append(FIRST, EntryKind::Noop, 60_000_000, Bytes::new()).unwrap();
     ring.run(held(&[8], session, EXPIRE)).unwrap();
     ring.run(each(&[9], extended("v", "meta", Lifetime::Unbound { ttl_ms: Some(5_000) }))).unwrap();
@@ -195,7 +189,8 @@ fn snapshot_of_merged_groups_has_the_attributes_and_counts_the_metadata() {
 
 #[test]
 fn level_6_has_the_outcomes_of_the_last_release() {
-    let (mut ring, session) = setup(Limits::default());
+    let mut ring = Ring::with(&[5], Limits::default(), FeatureLevel::SESSIONS);
+    let session = try_create(&mut ring, 1, "").unwrap();
     ring.run(bound(&[1], session)).unwrap();
     assert_eq!(row(&mut ring, 1).attributes.session(), Some(session));
     let test = Transaction { conditions: vec![(key(1), Test::Meta { meta: Bytes::new() })], ..Transaction::default() };
@@ -216,7 +211,7 @@ fn level_6_has_the_outcomes_of_the_last_release() {
 
 #[test]
 fn long_metadata_is_rejected() {
-    let (mut ring, _) = upgraded();
+    let (mut ring, _) = setup(Limits::default());
     let put = |bytes| each(&[1], extended("v", vec![7; bytes], Lifetime::Retained));
     ring.run(put(MAX_META_BYTES)).unwrap();
     let conditions = vec![(key(1), Test::Meta { meta: vec![7; MAX_META_BYTES + 1].into() })];
@@ -229,7 +224,7 @@ fn long_metadata_is_rejected() {
 
 #[test]
 fn new_leader_knows_which_commands_can_start_a_ttl() {
-    let (id, through) = (upgraded().1, Version(0));
+    let (id, through) = (setup(Limits::default()).1, Version(0));
     let revoke = |has_ended| TxnCommand::Session {
         command: SessionCommand::Revoke { id, through, has_ended, keys: keys(&[1]) },
     };

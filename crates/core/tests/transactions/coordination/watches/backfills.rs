@@ -117,10 +117,8 @@ fn attributes_stay_with_their_changes_in_backfills_parts_and_shared_feeds() {
         ring.run(Transaction { then: then.collect(), ..Transaction::default() }).unwrap().version.unwrap()
     };
     let mut reader = Reader::live(&mut other, Scan::all());
-    let [[first, _], _] = [&mut other, &mut own].map(|ring| {
-        ring.append(FIRST, EntryKind::FeatureLevel, &FeatureLevel::INTEGRITY);
-        [["a", "b", ""], ["", "c", "d"]].map(|values| write(ring, values))
-    });
+    let [[first, _], _] =
+        [&mut other, &mut own].map(|ring| [["a", "b", ""], ["", "c", "d"]].map(|values| write(ring, values)));
     own.restart();
     copy(&other, &mut own);
     reader.resume(&mut own);
