@@ -285,12 +285,13 @@ fn disable_copy_on_write(path: &Path, dir: &File) -> bool {
     false
 }
 
-/// The file that stores the durable mark: the highest record sequence number known to be fsynced. Updates alternate
-/// between two copies of the mark, and each update is fsynced.
+/// The file that stores the durable mark: the highest record sequence number known to be fsynced. It has two copies
+/// of the mark. No write touches the copy that was fsynced last, so a power failure leaves one of them valid.
 #[derive(Debug)]
 pub(super) struct MarkFile {
     file: File,
     path: PathBuf,
+    /// The copy that was fsynced last.
     pub(super) mark: Mark,
 }
 
@@ -329,7 +330,12 @@ impl MarkFile {
             let erased = BadPages::find(&path).and_then(|bad| bad.erase(&path));
             erased.unwrap_or_else(|error| tracing::warn!(%error, "cannot repair the log's mark file"));
         }
-        newest.map(|mark| Some(Self { file, path, mark })).ok_or(why)
+        let mark = newest.ok_or(why)?;
+        if is_writable {
+            // The previous process may have left the newest copy in the page cache.
+            file.sync_data().map_err(|error| LogError::from_io("sync", &path, &error))?;
+        }
+        Ok(Some(Self { file, path, mark }))
     }
 
     /// Creates the mark file of a new log.
@@ -355,11 +361,16 @@ impl MarkFile {
         if durable <= self.mark.durable {
             return Ok(());
         }
-        let mark = Mark { generation: self.mark.generation + 1, durable, ..self.mark };
-        let failed = |error: std::io::Error| LogError::from_io("write", &self.path, &error);
-        self.file.write_all_at(&mark.encode(), mark.generation % 2 * MARK_SPACING).map_err(failed)?;
-        self.file.sync_data().map_err(failed)?;
+        let mark = self.write(durable)?;
+        self.file.sync_data().map_err(|error| LogError::from_io("write", &self.path, &error))?;
         self.mark = mark;
         Ok(())
+    }
+
+    /// Writes the next copy without an fsync. It survives a crash of the process, but perhaps no power failure.
+    pub(super) fn write(&self, durable: u64) -> Result<Mark, LogError> {
+        let mark = Mark { generation: self.mark.generation + 1, durable, ..self.mark };
+        let written = self.file.write_all_at(&mark.encode(), mark.generation % 2 * MARK_SPACING);
+        written.map(|()| mark).map_err(|error| LogError::from_io("write", &self.path, &error))
     }
 }

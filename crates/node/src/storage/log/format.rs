@@ -255,25 +255,34 @@ pub(super) fn frame_body(frame: &[u8]) -> Option<&[u8]> {
     (frame_crc(body) == u32_at(frame, 4)).then_some(body)
 }
 
+/// Returns true if `body` consists of frames with valid checksums.
+pub(super) fn frames_are_valid(mut body: &[u8]) -> bool {
+    while let Some(frame) = frame_body(body) {
+        body = &body[FRAME_HEADER_BYTES + frame.len()..];
+    }
+    body.is_empty()
+}
+
 /// Rounds `offset` up to a multiple of [`ALIGNMENT`].
 pub(super) const fn aligned(offset: usize) -> usize {
     offset.next_multiple_of(ALIGNMENT)
 }
 
-fn record_crc(record: &[u8], length: usize) -> u32 {
+/// Returns the checksum of a record whose payload has `length` bytes.
+pub(super) fn record_crc(record: &[u8], length: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&record[0..4]);
     hasher.update(&record[8..RECORD_HEADER_BYTES + length]);
     hasher.finalize()
 }
 
-fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+pub(super) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     let mut word = [0; 4];
     word.copy_from_slice(&bytes[offset..offset + 4]);
     u32::from_le_bytes(word)
 }
 
-fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+pub(super) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     let mut word = [0; 8];
     word.copy_from_slice(&bytes[offset..offset + 8]);
     u64::from_le_bytes(word)

@@ -16,12 +16,14 @@
 //! [`LogError::Corrupt`]. The node must then abandon its ID, because it may have forgotten promises.
 //!
 //! The *durable mark* distinguishes the two cases. It is the highest sequence number known to be fsynced, and every
-//! record carries it. A small separate file stores the mark whenever a segment starts or the log becomes idle.
+//! record carries it. A small separate file gets the mark before each fsync is reported, so the mark is exact after a
+//! crash of the process. That file is fsynced only when a segment starts or the log becomes idle.
 //!
-//! One case is undetectable. If power fails after a batch's fsync, but before the next batch or mark is written,
-//! corruption of only that batch looks like a torn tail.
+//! After a power failure, the mark can lack the last fsync. Recovery still recognises a flipped bit in those records
+//! (`flipped_bit.rs`), but wider damage to them looks like a torn tail.
 
 mod directory;
+mod flipped_bit;
 mod format;
 mod pool;
 mod preallocation;

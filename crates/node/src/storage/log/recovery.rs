@@ -2,6 +2,7 @@
 //! corruption.
 
 use super::directory::{Directory, MarkFile, SegmentFile};
+use super::flipped_bit::{self, Expected, Finding};
 use super::format::{
     ALIGNMENT, FRAME_HEADER_BYTES, FoundRecord, RECORD_HEADER_BYTES, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
     frame_body, looks_like_record, record_at,
@@ -30,7 +31,7 @@ struct Candidate {
 struct Head {
     header: SegmentHeader,
     file: SegmentFile,
-    bytes: Bytes,
+    bytes: Vec<u8>,
     bad: BadPages,
     checkpoint: Checkpoint,
 }
@@ -139,7 +140,6 @@ fn find_head(
     while let Some((_, Candidate { header, file })) = candidates.pop_last() {
         let capacity = usize::try_from(file.capacity.min(u64::from(u32::MAX))).unwrap_or(usize::MAX);
         let (bytes, bad) = file.read_start(capacity)?;
-        let bytes = Bytes::from(bytes);
         let first = record_at(&bytes, SEGMENT_HEADER_BYTES, header.tag()).filter(|record| {
             record.kind == RecordKind::Checkpoint
                 && record.header.sequence == header.first_sequence
@@ -211,11 +211,13 @@ fn reopen(
 
 /// Replays the head and the segments that its checkpoint lists, which leave `candidates`. Changes no file.
 fn replay_all(
-    head: Head,
+    mut head: Head,
     candidates: &mut BTreeMap<u32, Candidate>,
     proven: u64,
     progress: Progress<'_>,
 ) -> Result<Replayed, LogError> {
+    check_unproven_tail(&mut head, proven)?;
+    let bytes = Bytes::from(head.bytes);
     let extents = head.checkpoint.segments.clone();
     let mut state = State::from_checkpoint(head.checkpoint);
     let (all, mut bad) = (extents.len() + 1, Vec::new());
@@ -238,15 +240,15 @@ fn replay_all(
     };
     state.segments.insert(head.header.id, Segment { file: file.clone(), extent, live_bytes: 0 });
     let mut unproven = None;
-    let end = replay(&head.bytes, &head.header, head.bytes.len(), |record| {
+    let end = replay(&bytes, &head.header, bytes.len(), |record| {
         if record.header.sequence > proven && unproven.is_none() {
             unproven = Some(record.body_offset - 1 - RECORD_HEADER_BYTES);
         }
-        apply_record(&mut state, &head.bytes, head.header.id, record, State::apply)
+        apply_record(&mut state, &bytes, head.header.id, record, State::apply)
     })?;
-    check_end(&head.bytes, &head.header, &end, proven)?;
-    // The mark lags, so an unreadable record at the end may have been acknowledged. It must not pass as a torn write.
-    let may_continue = looks_like_record(&head.bytes, end.offset, head.header.tag())
+    check_end(&bytes, &head.header, &end, proven)?;
+    // The mark can lag, so an unreadable record at the end may have been acknowledged. It must not pass as a torn write.
+    let may_continue = looks_like_record(&bytes, end.offset, head.header.tag())
         || (end.offset..end.offset + RECORD_HEADER_BYTES).any(|offset| head.bad.contains(offset));
     if head.bad.count() > 0 && may_continue {
         return Err(LogError::Corrupt(format!("{}: record {} is unreadable", file.path.display(), end.sequence + 1)));
@@ -254,7 +256,28 @@ fn replay_all(
     state.written = (head.header.id, u32::try_from(end.offset).unwrap_or(u32::MAX));
     bad.push((file.clone(), head.bad));
     let active = ActiveSegment { file, header: head.header, written: end.offset };
-    Ok(Replayed { state, active, bytes: head.bytes, end, unproven, bad })
+    Ok(Replayed { state, active, bytes, end, unproven, bad })
+}
+
+/// Fails if the first invalid record after the mark has a flipped bit, unless that bit can be corrected in memory.
+/// [`reopen`] then writes the correction, as it rewrites all records after the mark.
+fn check_unproven_tail(head: &mut Head, proven: u64) -> Result<(), LogError> {
+    loop {
+        let end = replay(&head.bytes, &head.header, head.bytes.len(), |_| Ok(()))?;
+        if end.sequence < proven {
+            return Ok(());
+        }
+        let (sequence, file) = (end.sequence + 1, head.file.path.display());
+        let expected = Expected { chain: end.chain, tag: head.header.tag(), sequence };
+        match flipped_bit::examine(&mut head.bytes[end.offset..], expected) {
+            Finding::Torn => return Ok(()),
+            Finding::Corrected => tracing::warn!(%file, sequence, "corrected one bit at the end of a log record"),
+            Finding::Flipped => {
+                let why = format!("{file}: record {sequence} has a flipped bit, and may have been acknowledged");
+                return Err(LogError::Corrupt(why));
+            }
+        }
+    }
 }
 
 /// Erases the header of `file` if it holds a torn segment that is newer than `head`, the newest valid segment.

@@ -486,10 +486,14 @@ impl Log for SegmentLog {
             active.file.fsync().map_err(|error| fatal(&mut self.failed, error))?;
             self.durable = self.sequence;
         }
-        // On a segment's first fsync, store the durable sequence number in the separate mark file. If the whole segment
-        // file is later lost, recovery can tell from that number that records are missing.
+        // On a segment's first fsync, fsync the mark too. If the whole segment file is later lost, recovery can tell
+        // from the mark that records are missing.
         if self.mark.mark.durable < active.header.first_sequence {
             advance_mark(&mut self.mark, self.durable, &mut self.failed)?;
+        } else {
+            // A full copy-on-write file system may reject the write, which must not block the records that free space.
+            ignore_rejection(self.mark.write(self.durable).map(drop))
+                .map_err(|error| fatal(&mut self.failed, error))?;
         }
         for file in self.freeing.drain(..) {
             self.pool.release(file);

@@ -109,6 +109,62 @@ fn corrupt_tail_keeps_earlier_records() {
     }
 }
 
+/// Takes the mark file back to its last fsync, as a power failure can.
+fn lose_unsynced_mark(log: &SegmentLog) {
+    assert!(log.mark.mark.durable < log.durable, "the log has not been idle");
+    log.mark.write(log.mark.mark.durable).unwrap();
+}
+
+/// Opens a log, and acknowledges two batches with one fsync. Returns the bytes of their records.
+fn acknowledge_last_batches(directory: &Path) -> (SegmentLog, Model, std::ops::Range<usize>) {
+    let (mut log, mut model) = (open(directory).0, Model::default());
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
+    let (start, first) = (written(&log), [accept(1, 1, 1, 1, 20), hard(1, 1, 0)]);
+    log.append(&first).unwrap();
+    model.apply(&first);
+    append_to_both(&mut log, &mut model, &[accept(1, 1, 2, 1, 20)]);
+    let end = written(&log);
+    (log, model, start..end)
+}
+
+#[test]
+fn any_damage_to_the_last_batches_is_corruption_after_a_crash_of_the_process() {
+    let directory = scratch();
+    let (_log, _, records) = acknowledge_last_batches(directory.path());
+    for at in records.clone().step_by(8) {
+        let result = reopen(directory.path(), |bytes| bytes[at..records.end].fill(0xEE));
+        assert!(matches!(result, Err(LogError::Corrupt(_))), "byte {at}: {result:?}");
+    }
+}
+
+#[test]
+fn flipped_bit_in_the_last_batches_loses_nothing_silently_after_a_power_failure() {
+    let directory = scratch();
+    let (log, model, records) = acknowledge_last_batches(directory.path());
+    lose_unsynced_mark(&log);
+    for bit in records.start * 8..records.end * 8 {
+        match reopen(directory.path(), |bytes| bytes[bit / 8] ^= 1 << (bit % 8)) {
+            Err(LogError::Corrupt(why)) => assert!(why.contains("flipped bit"), "bit {bit}: {why}"),
+            result => assert_eq!(result.unwrap(), model.recovered(), "bit {bit}"),
+        }
+    }
+}
+
+#[test]
+fn write_that_is_torn_over_zeros_is_no_corruption_even_if_it_lacks_only_one_bit() {
+    let directory = scratch();
+    let (mut log, mut model) = (open(directory.path()).0, Model::default());
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
+    let (start, before) = (written(&log), model.recovered());
+    // The last set bit of the record is the only one in its byte.
+    append_to_both(&mut log, &mut model, &[accept(1, 1, 1, 1, 600), hard(1, 1, 1)]);
+    lose_unsynced_mark(&log);
+    for cut in start..written(&log) {
+        let recovered = reopen(directory.path(), |bytes| bytes[cut..].fill(0)).expect("a torn tail is recoverable");
+        assert!(recovered == before || recovered == model.recovered(), "cut at {cut}");
+    }
+}
+
 #[test]
 fn changed_byte_below_mark_is_corruption() {
     let torn = torn(3, 1);
@@ -155,7 +211,7 @@ fn hole_below_mark_of_later_record_is_corruption() {
     let to = written(&log);
     log.append(&[accept(1, 1, 2, 1, 40)]).unwrap();
     log.sync().unwrap();
-    assert!(log.mark.mark.durable < log.durable, "the file's mark is older");
+    lose_unsynced_mark(&log);
     let result = reopen(directory.path(), |bytes| bytes[from..to].fill(0));
     assert!(matches!(result, Err(LogError::Corrupt(_))), "{result:?}");
 }
