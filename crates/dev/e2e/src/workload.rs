@@ -1,6 +1,7 @@
 //! Clients that read and write while a test injects faults, and a linearizability check of their history.
 
 use crate::http::{PendingReply, Reply, Request, RequestError};
+use crate::stopwatch::Stopwatch;
 use crate::wait;
 use scatter_sim::history::{
     Change, End, Guard, KeyIndex, Operation, Request as HistoryRequest, Response, Time, ValueId,
@@ -20,6 +21,8 @@ const PACE: Duration = Duration::from_millis(2);
 const TIMEOUT_HEADER: &str = "Request-Timeout: 3s";
 /// Replaces [`TIMEOUT_HEADER`] where no request may fail. It is shorter than the timeout of the client's socket.
 const LONG_TIMEOUT_HEADER: &str = "Request-Timeout: 25s";
+/// The timeout that a user's request has by default. Only a busy host may make a request take longer.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends requests and records their history. Each write has a unique value. Keys with an index of at least
 /// `SHARED_KEYS` are written only once.
@@ -31,6 +34,8 @@ pub struct Recorder {
     acknowledged: AtomicU64,
     found: AtomicU64,
     failed: AtomicU64,
+    /// The duration of the slowest request of a [`Workload`], by a [`Stopwatch`].
+    slowest: Mutex<Duration>,
     operations: Mutex<Vec<Operation>>,
 }
 
@@ -45,8 +50,9 @@ pub struct Read {
 
 impl Default for Recorder {
     fn default() -> Self {
-        let (next, acknowledged, found, failed, operations) = Default::default();
-        Self { started: Instant::now(), timeout_header: TIMEOUT_HEADER, next, acknowledged, found, failed, operations }
+        let (next, acknowledged, found, failed, slowest, operations) = Default::default();
+        let (started, timeout_header) = (Instant::now(), TIMEOUT_HEADER);
+        Self { started, timeout_header, next, acknowledged, found, failed, slowest, operations }
     }
 }
 
@@ -219,7 +225,8 @@ impl Workload {
         Self::resume(Arc::default(), clients, addresses)
     }
 
-    /// Like [`Self::start`], for tests in which no request may fail, even on a slow host.
+    /// Like [`Self::start`], for tests in which no request may fail, even on a slow host. [`Self::finish`] then checks
+    /// that no request would have exceeded the default timeout on a quiet host.
     #[must_use]
     pub fn start_with_long_timeout(clients: u32, addresses: &[SocketAddr]) -> Self {
         let recorder = Recorder { timeout_header: LONG_TIMEOUT_HEADER, ..Recorder::default() };
@@ -277,6 +284,10 @@ impl Workload {
     pub fn finish(mut self, addresses: &[SocketAddr]) {
         self.halt();
         self.recorder.check(addresses);
+        if self.recorder.timeout_header == LONG_TIMEOUT_HEADER {
+            let slowest = *self.recorder.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+            assert!(slowest < DEFAULT_TIMEOUT, "a request took {slowest:?}, apart from the stalls of the host");
+        }
     }
 }
 
@@ -294,11 +305,16 @@ fn run(client: u32, recorder: &Recorder, stop: &AtomicBool, addresses: &[SocketA
     while !stop.load(Ordering::Relaxed) {
         let address = addresses[step as usize % addresses.len()];
         let key = step / 3 % SHARED_KEYS;
+        let stopwatch = Stopwatch::start();
         match step % 5 {
             0 | 2 => drop(recorder.put(client, address, key)),
             1 | 3 => drop(recorder.get(client, address, key)),
             _ => drop(recorder.put_once(client, address)),
         }
+        let took = stopwatch.elapsed();
+        let mut slowest = recorder.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+        *slowest = took.max(*slowest);
+        drop(slowest);
         // The increment 7 shares no factor with the number of request kinds or the number of addresses, so a client
         // uses every kind and every address.
         step = step.wrapping_add(7);

@@ -47,12 +47,14 @@ impl World {
         }
         self.limit_apply_jitter();
         let first = self.txn.clients.len();
+        let mut key_sets = Vec::new();
         for _ in 0..RIVALS {
             // Small limits reject large transactions, and reject competing transactions in no particular order.
             let is_limited = self.has_small_limits();
             let put = Action::Put { value: "1".into(), ttl_ms: None };
             let keys = self.draw_keys(2, if is_limited { 2 } else { 5 });
-            let job = Job::unconditional(keys.into_iter().map(|key| (key, put.clone())));
+            let job = Job::unconditional(keys.iter().map(|key| (key.clone(), put.clone())));
+            key_sets.push(Vec::from_iter(keys));
             self.add_txn_client(if is_limited { Script::Once(job) } else { Script::Repeat(job, 0) });
         }
         let wanted = if self.has_small_limits() { 1 } else { 3 };
@@ -60,7 +62,7 @@ impl World {
         let is_fair = self.idle_until(Time::from(wanted) * RIVAL_TIMEOUT, is_fair)?;
         require(83, is_fair, || format!("a client starves\n{}", describe(self)))?;
         if !self.has_small_limits() {
-            self.compete_with_default_timeout(first)?;
+            self.compete_with_default_timeout(first, &key_sets)?;
         }
         self.finish_transactions(None)
     }
@@ -68,9 +70,16 @@ impl World {
     /// I83: each of the clients from `first` on completes six transactions in the time of eight timeouts.
     ///
     /// A client is exempt if the lock queues alone exceed the timeout: it has needed longer even with a long timeout,
-    /// and no abort has ever cost it its place.
-    fn compete_with_default_timeout(&mut self, first: usize) -> CheckResult {
-        let was_slow: Vec<_> = self.txn.clients[first..].iter().map(|it| it.max_latency > DEFAULT_TIMEOUT).collect();
+    /// and no abort has ever cost it its place. A fair queue makes a client wait only for the turns of its rivals, so
+    /// the clients that share its keys must together have needed at least half as long.
+    fn compete_with_default_timeout(&mut self, first: usize, key_sets: &[Vec<Key>]) -> CheckResult {
+        let latencies = Vec::from_iter(self.txn.clients[first..].iter().map(|client| client.max_latency));
+        let was_slow = Vec::from_iter(latencies.iter().enumerate().map(|(own, latency)| {
+            let competes =
+                |other: &usize| *other != own && key_sets[*other].iter().any(|it| key_sets[own].contains(it));
+            let turns: Time = (0..RIVALS).filter(competes).map(|other| latencies[other]).sum();
+            *latency > DEFAULT_TIMEOUT && *latency <= 2 * turns
+        }));
         self.txn.rival_timeout = DEFAULT_TIMEOUT;
         self.txn.clients[first..].iter_mut().for_each(|client| client.successes = 0);
         let is_fair = |world: &Self| world.txn.clients[first..].iter().all(|client| client.successes >= 6);
