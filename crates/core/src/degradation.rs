@@ -186,7 +186,8 @@ impl Detector {
             Stage::Fsync => measured.fsyncs.mean_since(before.fsyncs).map(micros),
             Stage::Apply => measured.applies.mean_since(before.applies).map(micros),
             Stage::Retransmission if self.most_paths_fail() => Some(micros(FAILED_PATH_DELAY)),
-            Stage::Retransmission | Stage::Reply if self.links.values().any(Link::is_busy) => None,
+            Stage::Retransmission if self.links.values().any(Link::is_full) => None,
+            Stage::Reply if self.links.values().any(Link::is_busy) => None,
             // A slow link has two ends. It counts against this node only if all of the node's links are slow.
             Stage::Retransmission | Stage::Reply => self.links.values().filter_map(|link| link.delay(now, stage)).min(),
         }

@@ -101,6 +101,8 @@ pub struct Traffic {
     pub bulk_at: Option<Instant>,
     /// The bytes that wait to be sent, except on [`Channel::Bulk`].
     pub queued_bytes: usize,
+    /// The time at which a connection for those bytes was last closed because the peer acknowledged nothing.
+    pub timed_out_at: Option<Instant>,
 }
 
 /// The conclusions from the [`Traffic`] with one peer.
@@ -111,6 +113,7 @@ struct Transfers {
     bulk_at: Option<Instant>,
     /// The last time at which bytes for the peer were queued.
     queued_at: Option<Instant>,
+    timed_out_at: Option<Instant>,
     /// The reported bytes in the send queue, plus the entries sent since.
     queued_bytes: usize,
 }
@@ -126,14 +129,14 @@ pub(crate) struct Network {
 impl Network {
     pub(crate) fn note_traffic(&mut self, now: Instant, peers: BTreeMap<NodeId, Traffic>, config: &Config) {
         self.transfers.retain(|node, _| peers.contains_key(node));
-        for (node, Traffic { message_at, bytes_at, bulk_at, queued_bytes }) in peers {
+        for (node, Traffic { message_at, bytes_at, bulk_at, queued_bytes, timed_out_at }) in peers {
             let known = self.transfers.entry(node).or_default();
             // A node that leads any group here sends heartbeats more often than this.
             let gap = (config.election_min / 2).max(config.heartbeat * 2);
             let is_blocked = |at: &Instant| message_at.is_some_and(|last| at.since(last) > gap);
             known.blocked_at = bytes_at.filter(is_blocked).or(known.blocked_at);
             known.queued_at = (queued_bytes > 0).then_some(now).or(known.queued_at);
-            (known.bulk_at, known.queued_bytes) = (bulk_at, queued_bytes);
+            (known.bulk_at, known.queued_bytes, known.timed_out_at) = (bulk_at, queued_bytes, timed_out_at);
         }
     }
 
@@ -152,9 +155,14 @@ impl Network {
             && now.since(self.alive_at(node, heard_at)) > self.round_trips.timeout(node, configured)
     }
 
-    /// Returns the last time at which data that was sent to `node` at `sent_at` may still have been queued.
+    /// Returns the last time at which data that was sent to `node` at `sent_at` may still have been on its way.
+    ///
+    /// The queue does not count if its connection has timed out since. Acknowledgements would be no proof of progress:
+    /// a path that loses large packets delivers the first small frames of each new connection.
     pub(crate) fn queued_until(&self, node: NodeId, sent_at: Instant) -> Instant {
-        prolong(sent_at, self.transfers(node).queued_at.or_bug(Bug::QueuedEntryTimesOut, || None))
+        let Transfers { queued_at, timed_out_at, .. } = self.transfers(node);
+        let is_stuck = (timed_out_at > Some(sent_at)).or_bug(Bug::StuckQueueKeepsLeader, || false);
+        prolong(sent_at, queued_at.filter(|_| !is_stuck).or_bug(Bug::QueuedEntryTimesOut, || None))
     }
 
     /// Returns the last time at which snapshot or catch-up data arrived from `node`, after a request at `asked_at`.
@@ -215,6 +223,16 @@ mod tests {
         assert_eq!(alive_at(2_000, 3_000), at(3_000));
         assert_eq!(alive_at(4_000, 4_000), at(3_000));
         assert_eq!(alive_at(4_000, 900_000), at(1_000).after(MAX_TRANSFER_TIME));
+    }
+
+    #[test]
+    fn queue_postpones_a_timeout_only_until_its_connection_times_out() {
+        let (mut network, config) = (Network::default(), Config::default());
+        for (timed_out_at, expected) in [(None, 9_000), (Some(at(500)), 9_000), (Some(at(6_000)), 1_000)] {
+            let traffic = Traffic { queued_bytes: 1, timed_out_at, ..Traffic::default() };
+            network.note_traffic(at(9_000), BTreeMap::from([(FAR, traffic)]), &config);
+            assert_eq!(network.queued_until(FAR, at(1_000)), at(expected));
+        }
     }
 
     #[test]

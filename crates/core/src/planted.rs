@@ -857,6 +857,10 @@ bugs! {
     RelapseWithoutBackoff => "relapse-without-backoff",
     /// A delay that the workload causes evicts one leader after another.
     InheritedDelayEvicts => "inherited-delay-evicts",
+    /// Large transfers excuse a link's packet loss, although no queue delays the probes.
+    TransfersHideLoss => "transfers-hide-loss",
+    /// The packets that a full queue drops count against a node.
+    FullLinkDegrades => "full-link-degrades",
     /// An `Expire` entry skips an overdue key whose version an `add` has changed.
     AddsExtendTtl => "adds-extend-ttl",
     /// A read-only transaction reports the TTL that remained at the group's last entry.
@@ -1004,6 +1008,8 @@ bugs! {
     LostDataUnnoticed => "lost-data-unnoticed",
     /// A leader steps down although its undecided entry is still being sent.
     QueuedEntryTimesOut => "queued-entry-times-out",
+    /// A leader keeps waiting for an entry whose connections time out.
+    StuckQueueKeepsLeader => "stuck-queue-keeps-leader",
     /// A leader keeps queueing entries for a link that cannot carry them.
     SendQueueUnbounded => "send-queue-unbounded",
     /// A candidate gives up while a large promise is arriving.

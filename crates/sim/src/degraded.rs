@@ -22,6 +22,9 @@ const BALANCE_BOUND: Time = 60 * SECOND;
 /// The extra one-way delay of a distant host.
 const DISTANCE: Time = 40 * MILLISECOND;
 
+/// The one-way delay in the queue of a full link.
+const QUEUEING: Time = 20 * MILLISECOND;
+
 impl World {
     /// Plays one story about slow hosts.
     pub(crate) fn run_degraded(&mut self) -> CheckResult {
@@ -37,8 +40,18 @@ impl World {
             }
             3 => self.overload_leader()?,
             4 => (0..2).try_for_each(|relapses| self.evict_and_return(victim, cause, relapses))?,
-            _ => self.evict_and_return(victim, cause, 0)?,
+            5 => self.evict_and_return(victim, cause, 0)?,
+            6 => {
+                self.network.set_busy(victim, Some(self.now), QUEUEING);
+                self.degrade(victim, Some(Cause::PacketLoss));
+                self.keep(EVICTION_BOUND, "a full link degrades no host", |world| world.degraded_hosts().is_empty())?;
+            }
+            _ => {
+                self.network.set_busy(victim, Some(self.now), 0);
+                self.evict_and_return(victim, Cause::PacketLoss, 0)?;
+            }
         }
+        self.network.set_busy(victim, None, 0);
         (0..self.hosts.len()).for_each(|host| self.degrade(host, None));
         Ok(())
     }

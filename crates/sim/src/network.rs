@@ -60,6 +60,14 @@ struct Link {
     last_arrival: Time,
     /// True if the link loses packets and sends them again, as TCP does.
     retransmits: bool,
+    /// True if the link loses every large packet. It needs a limited [`Bandwidth`], which gives packets their size.
+    loses_large_packets: bool,
+    /// The time since which large transfers have been waiting for the link.
+    busy_since: Option<Time>,
+    /// True if those transfers travel in this direction.
+    sends_data: bool,
+    /// The delay in the queue that those transfers cause.
+    queueing: Time,
     /// The delay in addition to that of all links.
     distance: Time,
     sent: u32,
@@ -119,8 +127,11 @@ impl Network {
         }
         let mut arrival = now + self.delay(quality);
         let link = &mut self.links[from * self.hosts + to];
+        if link.loses_large_packets && load.is_some_and(|load| link.connections.loses(load, now)) {
+            return Delivery::Lost;
+        }
         link.sent += 1;
-        arrival += link.distance;
+        arrival += link.distance + link.queueing;
         if link.retransmits && self.random.permille(RETRANSMITTED_PERMILLE) {
             link.retransmitted += 1;
             arrival += RETRANSMISSION_DELAY + 2 * link.distance;
@@ -159,6 +170,19 @@ impl Network {
         (0..self.hosts).for_each(|from| self.link(from, host).retransmits = on);
     }
 
+    /// Sets whether the large packets that `host` sends are lost.
+    pub fn set_losing_large_packets(&mut self, host: usize, on: bool) {
+        (0..self.hosts).for_each(|to| self.link(host, to).loses_large_packets = on);
+    }
+
+    /// Lets large transfers to `host` occupy its links from `since` on. They delay each packet by `queueing`.
+    pub fn set_busy(&mut self, host: usize, since: Option<Time>, queueing: Time) {
+        for (from, to) in (0..self.hosts).flat_map(|other| [(host, other), (other, host)]) {
+            let link = self.link(from, to);
+            (link.busy_since, link.sends_data, link.queueing) = (since, to == host, queueing);
+        }
+    }
+
     /// Sets the extra one-way delay between `host` and all other endpoints.
     pub fn set_distance(&mut self, host: usize, distance: Time) {
         for other in 0..self.hosts {
@@ -169,10 +193,13 @@ impl Network {
 
     /// Returns the statistics that TCP would have about a link.
     #[must_use]
-    pub fn connection(&self, from: usize, to: usize) -> Connection {
+    pub fn connection(&self, from: usize, to: usize, now: Time) -> Connection {
         let link = &self.links[from * self.hosts + to];
         let distance = Duration::from_nanos(2 * (self.quality.min_delay + link.distance));
-        Connection { distance, sent: link.sent, lost: link.retransmitted, transfer_time: Duration::ZERO }
+        let transfer_time = Duration::from_nanos(link.busy_since.map_or(0, |since| now - since));
+        let data_sent = if link.sends_data { transfer_time.as_millis() as u32 } else { 0 };
+        let data_round_trip = distance + Duration::from_nanos(2 * link.queueing);
+        Connection { distance, sent: link.sent, lost: link.retransmitted, transfer_time, data_sent, data_round_trip }
     }
 
     /// Returns the average round trip between two hosts.
@@ -212,7 +239,9 @@ impl Network {
     /// Returns the traffic that the transport of `host`, whose clock reads `clock`, has had with `peer`.
     pub fn traffic(&mut self, host: usize, peer: usize, now: Time, clock: Instant) -> Traffic {
         let queued_bytes = self.queued_bytes(host, peer, now);
-        Traffic { queued_bytes, ..self.link(peer, host).connections.received(now, clock) }
+        let timed_out_at = self.link(host, peer).connections.timed_out_at(now);
+        let timed_out_at = timed_out_at.map(|at| Instant(clock.0.saturating_sub(now - at)));
+        Traffic { queued_bytes, timed_out_at, ..self.link(peer, host).connections.received(now, clock) }
     }
 
     /// Returns true if the link from `from` to `to` is cut.

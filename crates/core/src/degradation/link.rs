@@ -3,6 +3,7 @@
 use super::measurements::{Connection, Timings};
 use super::probe::Report;
 use super::stage::{PerStage, Stage, micros};
+use crate::planted::{Bug, OrBug};
 use crate::time::Instant;
 use std::time::Duration;
 
@@ -22,9 +23,18 @@ const MIN_PACKETS_PER_LOSS: u32 = 8;
 /// A reply delay of this length explains a failed path check, which needs several round trips.
 const CONGESTED_REPLY_DELAY: Duration = Duration::from_millis(250);
 
-/// A link is busy if large messages have waited for it this long since the last measurement. They fill the queues on
-/// its path, which delays and drops the probes although both nodes are healthy.
+/// A link is busy if large messages have waited for it this long since the last measurement. They may fill the queues
+/// on its path, which delays and drops the probes although both nodes are healthy.
 const BUSY_TRANSFER_TIME: Duration = Duration::from_millis(100);
+
+/// A round trip is late if it exceeds the shortest one by this much. TCP loses few packets to a shorter queue.
+const QUEUE_DELAY: Duration = Duration::from_millis(10);
+
+/// The number of packets since the last measurement from which TCP's round trip is that of a large transfer.
+const MIN_TRANSFER_PACKETS: u32 = 100;
+
+/// The factor by which the evidence of a queue fades in each busy second. One second has too few samples to decide.
+const QUEUE_EVIDENCE_DECAY: f64 = 0.75;
 
 /// The distance is the shortest round trip in the current period of this length and in the previous one.
 const DISTANCE_PERIOD: Duration = Duration::from_secs(150);
@@ -60,10 +70,15 @@ pub(super) struct Link {
     report: Option<(Instant, Report)>,
     /// The round trips of the probes that were answered since the last measurement.
     round_trips: Timings,
+    /// The number of those probes that were late.
+    late_probes: u32,
+    /// Positive if the recent busy seconds mostly showed a queue, and negative if they did not.
+    queue_evidence: f64,
     connection: Option<Connection>,
     loss_rate: f64,
     loses_large_packets: bool,
     is_busy: bool,
+    is_full: bool,
     shortest: Option<Shortest>,
     delays: PerStage,
 }
@@ -73,12 +88,15 @@ impl Link {
         let round_trip = now.since(sent_at);
         self.round_trips.add(round_trip);
         let first = Shortest { period_began: now, current: round_trip, previous: round_trip, samples: 0 };
-        self.shortest.get_or_insert(first).add(now, round_trip);
+        let shortest = self.shortest.get_or_insert(first);
+        shortest.add(now, round_trip);
+        self.late_probes += u32::from(round_trip > shortest.get() + QUEUE_DELAY);
         self.report = Some((now, report));
     }
 
     pub(super) fn measure(&mut self, connection: Option<Connection>) {
-        let round_trip = std::mem::take(&mut self.round_trips).mean_since(Timings::default());
+        let (probes, late) = (std::mem::take(&mut self.round_trips), std::mem::take(&mut self.late_probes));
+        let round_trip = probes.mean_since(Timings::default());
         let before = std::mem::replace(&mut self.connection, connection);
         let shortest = self.shortest.as_ref().map_or(Duration::ZERO, Shortest::get);
         // A new connection may take another route.
@@ -87,18 +105,38 @@ impl Link {
         }
         let waited = before.zip(connection).map(|(before, now)| now.transfer_time.saturating_sub(before.transfer_time));
         self.is_busy = waited >= Some(BUSY_TRANSFER_TIME);
-        let (Some(before), Some(current), Some(round_trip), false) = (before, connection, round_trip, self.is_busy)
+        self.is_full = self.is_busy;
+        let (Some(before), Some(current), Some(round_trip), Some(waited)) = (before, connection, round_trip, waited)
         else {
             return;
         };
         // The counters restart with each connection.
         let sent = current.sent.saturating_sub(before.sent);
         let lost = current.lost.saturating_sub(before.lost).min(sent.div_ceil(MIN_PACKETS_PER_LOSS));
+        if self.is_busy {
+            // Packet loss makes transfers wait too, so only a longer round trip proves that the link is full.
+            let evidence = if current.data_sent.saturating_sub(before.data_sent) >= MIN_TRANSFER_PACKETS {
+                if current.data_round_trip > current.distance + QUEUE_DELAY { 0.5 } else { -0.5 }
+            } else {
+                // TCP measures no incoming transfer. A full queue delays the probes for as long as the transfers wait,
+                // and half of that share suffices. Each lost packet explains two further late probes.
+                let explained = waited.as_secs_f64().min(1.0) / 2.0 + 2.0 * f64::from(lost) / f64::from(sent.max(1));
+                f64::from(late) / probes.count as f64 - explained
+            };
+            self.queue_evidence = self.queue_evidence * QUEUE_EVIDENCE_DECAY + evidence;
+            let has_queue = self.queue_evidence >= 0.0;
+            self.is_full = has_queue.or_bug(Bug::TransfersHideLoss, || true).or_bug(Bug::FullLinkDegrades, || false);
+        }
+        if self.is_full {
+            return;
+        }
         let window = LOSS_WINDOW_PACKETS.max(2.0 * f64::from(sent));
         self.loss_rate += (f64::from(lost) - self.loss_rate * f64::from(sent)) / window;
         self.delays[Stage::Retransmission] = micros(RETRANSMISSION_TIMEOUT.mul_f64(self.loss_rate));
-        // A quarter of the distance is allowed for jitter, which is larger on long routes.
-        self.delays[Stage::Reply] = micros(round_trip.saturating_sub(shortest.max(current.distance) * 5 / 4));
+        if !self.is_busy {
+            // A quarter of the distance is allowed for jitter, which is larger on long routes.
+            self.delays[Stage::Reply] = micros(round_trip.saturating_sub(shortest.max(current.distance) * 5 / 4));
+        }
     }
 
     /// Records whether the link fails its path checks. Once a failure counts, late probes do not excuse it.
@@ -111,8 +149,14 @@ impl Link {
         self.loses_large_packets
     }
 
+    /// Returns true if large transfers are waiting for the link, which explains late replies.
     pub(super) fn is_busy(&self) -> bool {
         self.is_busy
+    }
+
+    /// Returns true if those transfers also fill a queue, which explains lost packets.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
     }
 
     pub(super) fn distance(&self) -> Option<Duration> {

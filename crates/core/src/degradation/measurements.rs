@@ -58,4 +58,8 @@ pub struct Connection {
     pub lost: u32,
     /// The total time for which large messages to or from the peer have waited for the network.
     pub transfer_time: Duration,
+    /// The number of packets sent on the connection for large entries.
+    pub data_sent: u32,
+    /// TCP's recent round trip on that connection. It includes queues, but no wait for a lost packet.
+    pub data_round_trip: Duration,
 }

@@ -127,17 +127,39 @@ fn distance_needs_many_probes_and_follows_a_longer_route() {
 }
 
 #[test]
-fn loss_and_delay_beside_a_large_transfer_are_not_counted() {
-    for (transfer_ms, is_counted) in [(0, true), (20, true), (900, false)] {
+fn large_transfers_excuse_delay_but_excuse_loss_only_behind_a_queue() {
+    // The transfers' wait in each second, TCP's round trip if they are outgoing, the late probes of 20, the lost
+    // packets of 100, and whether loss and delay count.
+    for (transfer_ms, outgoing_ms, late, lost, counted) in [
+        (0, None, 20, 5, [true, true]),
+        (20, Some(40), 20, 5, [true, true]),
+        (900, Some(40), 2, 5, [false, false]),
+        (900, Some(2), 20, 10, [true, false]),
+        (900, None, 18, 5, [false, false]),
+        (3000, None, 20, 30, [false, false]),
+        (300, None, 6, 3, [false, false]),
+        (1000, None, 6, 10, [true, false]),
+        (400, None, 6, 10, [true, false]),
+    ] {
         let mut link = Link::default();
-        for second in 0..3 {
-            let sent_at = Instant(0).after(1000 * MS * second);
-            link.on_reply(sent_at.after(MS + 100 * MS * second), sent_at, Report::default());
-            let transfer_time = MS * transfer_ms * second;
-            link.measure(Some(Connection { distance: MS, sent: 100 * second, lost: 5 * second, transfer_time }));
+        for second in 0..5 {
+            for probe in 0..20 {
+                let sent_at = Instant(0).after(MS * (1000 * second + 50 * probe));
+                let round_trip = if second > 0 && probe < late { 40 * MS } else { MS };
+                link.on_reply(sent_at.after(round_trip), sent_at, Report::default());
+            }
+            link.measure(Some(Connection {
+                distance: MS,
+                sent: 100 * second,
+                lost: lost * second,
+                transfer_time: MS * transfer_ms * second,
+                data_sent: outgoing_ms.map_or(0, |_| 1000 * second),
+                data_round_trip: MS * outgoing_ms.unwrap_or(0_u32),
+            }));
         }
-        assert_eq!([Stage::Retransmission, Stage::Reply].map(|stage| link.delays()[stage] > 0), [is_counted; 2]);
-        assert_eq!(link.is_busy(), !is_counted);
+        let found = [Stage::Retransmission, Stage::Reply].map(|stage| link.delays()[stage] > 0);
+        assert_eq!(found, counted, "{transfer_ms} ms, {outgoing_ms:?}, {late} late, {lost} lost");
+        assert_eq!([link.is_full(), link.is_busy()], counted.map(|is_counted| !is_counted));
     }
 }
 

@@ -34,12 +34,14 @@ impl Driver {
         let measured = self.measure_delays(now);
         let (Some(gossip), Some(transport)) = (&mut self.gossip, &self.transport) else { return };
         let connection = |node| {
-            let trip = transport.round_trip(node)?;
+            let (trip, data) = (transport.round_trip(node)?, transport.data_round_trip(node));
             Some(Connection {
                 distance: trip.minimum,
                 sent: trip.packets,
                 lost: trip.lost_packets,
                 transfer_time: transport.transfer_time(node),
+                data_sent: data.map_or(0, |data| data.packets),
+                data_round_trip: data.map_or(Duration::ZERO, |data| data.smoothed),
             })
         };
         let before = gossip.degraded();

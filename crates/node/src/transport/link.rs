@@ -304,6 +304,7 @@ impl Link {
                     has_timed_out = error.kind() == io::ErrorKind::TimedOut;
                     if has_timed_out {
                         self.health.borrow_mut().on_timeout(Instant::now());
+                        self.meter.on_timeout();
                     }
                     self.disconnected();
                     tracing::debug!(node = %self.node, channel = ?self.channel, %error, "connection to a peer ended");

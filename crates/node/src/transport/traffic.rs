@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use scatter_core::network::Traffic;
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
+use scatter_wire::socket::RoundTrip;
 use scatter_wire::{Channel, FrameBuffer};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
@@ -47,6 +48,13 @@ impl Meter {
         }
     }
 
+    /// Records that an outgoing connection was closed because the peer acknowledged nothing.
+    pub(super) fn on_timeout(&self) {
+        if self.channel != Channel::Bulk {
+            self.record.lock().traffic.timed_out_at = Some(crate::clock::instant());
+        }
+    }
+
     /// Records that a write has waited for the socket.
     pub(super) fn on_blocked(&self, waited: Duration) {
         self.record.lock().transfer_time += waited;
@@ -76,6 +84,12 @@ impl Transport {
             Some((*node, Traffic { queued_bytes, ..record.upgrade()?.lock().traffic }))
         };
         records.iter().filter_map(report).collect()
+    }
+
+    /// Returns TCP's measurements of the data connection to `node`, if that is open.
+    #[must_use]
+    pub fn data_round_trip(&self, node: NodeId) -> Option<RoundTrip> {
+        self.inner.links.borrow().get(&(node, Channel::Data))?.round_trip()
     }
 
     /// Returns the total time for which large frames to or from `node` have waited for the network.

@@ -46,6 +46,8 @@ fn silent_peer_is_disconnected_unless_its_release_sends_no_acknowledgements() {
                 closed(&mut silent_peer(&alice, id, channel, 9).await).await;
             }
             assert!(alice.transport.is_connected(old, channel));
+            let has_timed_out = |id| alice.transport.traffic()[&id].timed_out_at.is_some();
+            assert_eq!([old, BOB].map(has_timed_out), [false, channel == Channel::Control]);
         }
     });
 }

@@ -82,7 +82,7 @@ impl World {
             let test_read = Some(Duration::from_nanos(delays.disk_read() + self.random.below(MILLISECOND)));
             let measured =
                 Measurements { test_read, fsyncs: delays.fsyncs, cpu_millicores: 1000, ..Default::default() };
-            let connection = |node| Some(self.network.connection(host, *self.directory.get(&node)?));
+            let connection = |node| Some(self.network.connection(host, *self.directory.get(&node)?, self.now));
             gossip.compare_delays(now, measured, process.node.voters(), connection);
             process.node.note_degraded(gossip.degraded_nodes());
         }

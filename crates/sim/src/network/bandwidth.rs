@@ -9,6 +9,12 @@ use std::collections::VecDeque;
 /// The bytes that a socket accepts at once, and that therefore do not count as queued.
 const SOCKET_BYTES: u64 = 1_500;
 
+/// The largest message that crosses a link which loses large packets.
+const SMALL_PACKET_BYTES: u64 = 1_400;
+
+/// The time after which the transport replaces a connection that delivers nothing.
+const CONNECTION_TIMEOUT: Time = 5 * SECOND;
+
 /// The capacity of all links between hosts.
 #[derive(Clone, Copy, Debug)]
 pub struct Bandwidth {
@@ -28,9 +34,21 @@ struct Connection {
     arrivals: VecDeque<(Time, Time)>,
     /// The time at which the last whole message arrived.
     arrived_at: Option<Time>,
+    /// The time at which the last connection with a lost packet times out, and the bytes that are stuck in it.
+    stuck: Option<(Time, u64)>,
+    /// The time at which the one before it timed out.
+    timed_out_at: Option<Time>,
 }
 
 impl Connection {
+    fn stuck_bytes(&self, now: Time) -> u64 {
+        self.stuck.filter(|(until, _)| now < *until).map_or(0, |(_, bytes)| bytes)
+    }
+
+    fn timed_out_at(&self, now: Time) -> Option<Time> {
+        self.stuck.map(|(until, _)| until).filter(|until| *until <= now).or(self.timed_out_at)
+    }
+
     /// Returns the last time at which bytes arrived.
     fn advance(&mut self, now: Time) -> Option<Time> {
         while let Some((_, end)) = self.arrivals.pop_front_if(|(_, end)| *end <= now) {
@@ -45,6 +63,23 @@ impl Connection {
 pub(super) struct Connections([Connection; 3]);
 
 impl Connections {
+    /// Returns true if a link that loses large packets loses this message. A lost packet blocks all later messages
+    /// of its connection, until that times out.
+    pub(super) fn loses(&mut self, (channel, bytes): (Channel, u64), now: Time) -> bool {
+        let connection = &mut self.0[channel as usize];
+        match &mut connection.stuck {
+            Some((until, stuck)) if now < *until => *stuck += bytes,
+            _ if bytes <= SMALL_PACKET_BYTES => return false,
+            stuck => connection.timed_out_at = stuck.replace((now + CONNECTION_TIMEOUT, bytes)).map(|(until, _)| until),
+        }
+        true
+    }
+
+    /// Returns the last time at which a connection timed out, except that for snapshots.
+    pub(super) fn timed_out_at(&self, now: Time) -> Option<Time> {
+        [Channel::Control, Channel::Data].into_iter().filter_map(|it| self.0[it as usize].timed_out_at(now)).max()
+    }
+
     /// Queues a message whose last byte travels for `delay`, and returns its arrival time.
     pub(super) fn send(
         &mut self,
@@ -66,9 +101,10 @@ impl Connections {
 
     /// Returns the bytes that the sender has queued, except for snapshots.
     pub(super) fn queued_bytes(&self, bandwidth: Bandwidth, now: Time) -> usize {
-        let waits =
-            [Channel::Control, Channel::Data].map(|channel| self.0[channel as usize].free_at.saturating_sub(now));
-        (waits.iter().sum::<Time>() * bandwidth.bytes_per_second / SECOND).saturating_sub(SOCKET_BYTES) as usize
+        let connections = [Channel::Control, Channel::Data].map(|channel| &self.0[channel as usize]);
+        let wait: Time = connections.iter().map(|it| it.free_at.saturating_sub(now)).sum();
+        let stuck: u64 = connections.iter().map(|it| it.stuck_bytes(now)).sum();
+        (wait * bandwidth.bytes_per_second / SECOND + stuck).saturating_sub(SOCKET_BYTES) as usize
     }
 
     /// Returns what the receiver, whose clock reads `clock`, has seen so far.
@@ -79,7 +115,7 @@ impl Connections {
             message_at: local(self.0[Channel::Control as usize].arrived_at),
             bytes_at: local(bytes_at[Channel::Control as usize].max(bytes_at[Channel::Data as usize])),
             bulk_at: local(bytes_at[Channel::Bulk as usize]),
-            queued_bytes: 0,
+            ..Traffic::default()
         }
     }
 }

@@ -24,6 +24,9 @@ const TRANSFER_TIMES: [Time; 2] = [840 * MILLISECOND, 12 * SECOND];
 /// The time in which a link carries one chunk of a snapshot. It exceeds the timeout of the chunk's request.
 const CHUNK_TIME: Time = 4 * SECOND;
 
+/// The time within which a leader whose large packets are lost must be replaced.
+const STUCK_LEADER_BOUND: Time = 15 * SECOND;
+
 /// The number of rounds that a failover may take.
 const MAX_ROUNDS: u64 = 3;
 
@@ -49,6 +52,7 @@ impl World {
         self.write_over_thin_links(group, &keys[..4])?;
         self.fail_over_with_large_promises(group, &keys[4])?;
         self.copy_over_thin_links(group, keys.len())?;
+        self.lose_large_packets(group, &keys[0])?;
         self.network.set_bandwidth(None);
         keys.iter().try_for_each(|key| self.delete(key, 10 * SECOND).map(drop))?;
         progress(self)
@@ -179,6 +183,22 @@ impl World {
         self.power_on(leader)?;
         self.idle_for(3 * time)?;
         progress(self)
+    }
+
+    /// I145: a leader whose large entry never arrives is replaced, although its heartbeats do arrive.
+    fn lose_large_packets(&mut self, group: GroupId, key: &Key) -> CheckResult {
+        self.network.set_bandwidth(None);
+        progress(self)?;
+        // The other voters must form a majority, because the leader's promise would be large too.
+        let has_majority = self.observer.configuration(group).is_some_and(|it| voters(it).len() >= 3);
+        let Some(leader) = self.leader_of(group).filter(|_| has_majority) else { return Ok(()) };
+        self.limit_links(&[10 * MILLISECOND], false);
+        self.network.set_losing_large_packets(leader, true);
+        self.propose_put(key, VALUE_BYTES, None)?;
+        let is_replaced =
+            self.idle_until(STUCK_LEADER_BOUND, |world| world.leader_of(group).is_some_and(|host| host != leader))?;
+        self.network.set_losing_large_packets(leader, false);
+        require(145, is_replaced, || format!("host {leader} keeps leading, although its large packets are lost"))
     }
 
     /// I145: a new replica gets each chunk once, and causes no election.
