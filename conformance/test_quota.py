@@ -11,6 +11,11 @@ def test_a_full_prefix_refuses_writes(bench: Bench) -> None:
         assert int(found["bytes"]) >= int(found["keys"])
         return int(found["keys"]), bool(found.get("exceeded"))
 
+    def is_refused() -> bool:
+        failure = driver.start("put", key=bench.prefix + "new", value="value").failure()
+        driver.call("delete", key=bench.prefix + "new")
+        return bool(failure)
+
     driver, keys = bench.connect(), [bench.config + name for name in "abc"]
     session, lock = bench.elect(driver)
     for key in keys:
@@ -22,17 +27,17 @@ def test_a_full_prefix_refuses_writes(bench: Bench) -> None:
     doubtful = driver.start("add", key=bench.counter, by=1)
     gate.await_arrival()
     bench.extend_auth_file(f'[prefix."{bench.prefix}"]\nkeys = 3')
-    until(lambda: driver.start("put", key=keys[0], value="value").failure(), "a refusal")
+    until(is_refused, "a refusal")
     gate.open()
     assert not doubtful.failure() or doubtful.error("unknown")
 
-    failure = driver.start("add", key=bench.counter, by=1, fence=lock).error("quota")
+    failure = driver.start("add", key=bench.prefix + "new", by=1, fence=lock).error("quota")
     assert (failure.not_applied, failure.prefix, bench.count()) == (True, bench.prefix, 1)
-    driver.start("lock", session=session, key=bench.prefix + "another", value="").error("quota")
+    driver.start("lock", session=session, key=bench.prefix + "another", value="x" * 5000).error("quota")
     assert driver.is_trusted(session)
     until(lambda: usage() == (5, True), "the usage above the quota")
 
     for key in keys:
         assert driver.call("delete", key=key, fence=lock)["deleted"]
-    until(lambda: not driver.start("add", key=bench.counter, by=1, fence=lock).failure(), "room for writes")
+    until(lambda: not driver.start("add", key=bench.counter, by=1).failure(), "room for writes")
     assert bench.count() == 2

@@ -7,10 +7,10 @@ use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
 use scatter_service::security::ServerReport;
-use scatter_status::{AuthFile, BrokenLink, Clock, Health, LastBackup, NodeHealth, RestorePoint};
+use scatter_status::{AuditLoss, AuthFile, BrokenLink, Clock, Health, LastBackup, NodeHealth, RestorePoint};
 use std::time::Duration;
 
-/// Builds the report from the current status of `nodes`. It has no auth files yet.
+/// Builds the report from the current status of `nodes`. It lacks the facts from the servers' reports.
 pub(crate) async fn poll(client: &Client, nodes: Vec<NodeId>, timeout: Duration) -> Health {
     // `buffered` keeps the nodes in ID order.
     let replies =
@@ -26,12 +26,23 @@ pub(crate) async fn poll(client: &Client, nodes: Vec<NodeId>, timeout: Duration)
         last_backup: backups.into_iter().flatten().max_by_key(|backup| backup.time_ms),
         last_restore_point: newest_point.filter(|point| point.due_ms.is_some()),
         auth_files: Vec::new(),
+        audit_losses: Vec::new(),
         nodes,
     }
 }
 
 pub(crate) fn auth_file(report: &ServerReport) -> AuthFile {
     AuthFile { server: report.server.clone(), sha256: report.auth_file.clone(), age_ms: Some(report.auth_file_age_ms) }
+}
+
+pub(crate) fn audit_loss(ServerReport { server, at_ms, audit, .. }: &ServerReport) -> Option<AuditLoss> {
+    (audit.dropped > 0 || audit.rotated_out > 0).then(|| AuditLoss {
+        server: server.clone(),
+        dropped: audit.dropped,
+        dropped_age_ms: (audit.dropped_at > 0).then(|| at_ms.saturating_sub(audit.dropped_at.saturating_mul(1000))),
+        cause: audit.cause.clone(),
+        rotated_out: audit.rotated_out,
+    })
 }
 
 async fn node_health(

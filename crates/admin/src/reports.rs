@@ -12,12 +12,16 @@ use tokio::time::Instant;
 pub(crate) type Collected = (Instant, Arc<[ServerReport]>);
 
 impl Admin {
-    /// Returns one report for each server, sorted by name. Servers of release 0.4.0 have none. Without an auth file,
-    /// the admin server asks nobody.
+    /// Returns one report for each server, sorted by name. Without an auth file, the admin server asks nobody.
     pub(crate) async fn reports(&self) -> Arc<[ServerReport]> {
         if self.guard.auth().file().is_none() {
             return Arc::default();
         }
+        self.all_reports().await
+    }
+
+    /// Like [`Self::reports`], also without an auth file.
+    pub(crate) async fn all_reports(&self) -> Arc<[ServerReport]> {
         let mut last = self.reports.lock().await;
         if let Some((_, reports)) = last.as_ref().filter(|(at, _)| at.elapsed() < self.cache_ttl) {
             return reports.clone();

@@ -131,8 +131,9 @@ async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> R
         return Ok(json_response(health));
     }
     let nodes: Vec<NodeId> = admin.view().await.reachable().collect();
-    let (health, reports) = tokio::join!(health::poll(&admin.client, nodes, admin.poll_timeout), admin.reports());
-    let health = Health { auth_files: reports.iter().map(health::auth_file).collect(), ..health };
+    let (health, reports) = tokio::join!(health::poll(&admin.client, nodes, admin.poll_timeout), admin.all_reports());
+    let auth_files = reports.iter().filter(|_| admin.guard.auth().file().is_some()).map(health::auth_file).collect();
+    let health = Health { auth_files, audit_losses: reports.iter().filter_map(health::audit_loss).collect(), ..health };
     let (_, health) = last.insert((Instant::now(), health));
     Ok(json_response(health))
 }

@@ -11,7 +11,7 @@ use crate::outgoing::{Outgoing, reread_budget};
 use crate::reply::{self, Access, not_applied};
 use crate::request::{self, Headers, Precondition, PutQuery, WriteKind};
 use crate::scan::{ScanQuery, Scans};
-use crate::sessions::{SessionOperation, check_bindings};
+use crate::sessions::{SessionOperation, Sessions};
 use crate::settings::ApiSettings;
 use crate::txn::Transactions;
 use crate::usage;
@@ -63,6 +63,7 @@ pub struct Api<B> {
     watches: Watches<B>,
     transactions: Transactions<B>,
     writes: Writes<B>,
+    sessions: Sessions<B>,
     long_polls: LongPollLimits,
     metrics: ApiMetrics,
     common: CommonHandler,
@@ -90,10 +91,11 @@ impl<B: Backend> Api<B> {
             metrics.reply_bytes.clone(),
         );
         let writes = Writes::new(backend.clone(), &metrics);
+        let sessions = Sessions::new(backend.clone());
         Self {
             scans: Scans::new(backend.clone(), settings, http, replies.clone(), common.shutdown().clone()),
             transactions: Transactions::new(
-                backend.clone(),
+                sessions.clone(),
                 writes.clone(),
                 settings,
                 http,
@@ -109,6 +111,7 @@ impl<B: Backend> Api<B> {
             ),
             long_polls: LongPollLimits::new(settings, http, common.shutdown().clone()),
             writes,
+            sessions,
             backend,
             settings: settings.clone(),
             body_idle: Duration::from_millis(http.body_idle_ms),
@@ -218,7 +221,7 @@ impl<B: Backend> Api<B> {
             None => {}
             Some(Err(allowed)) => return not_allowed(allowed),
             Some(Ok(operation)) => {
-                let answer = operation.respond(&self.backend, &self.settings, &head, &caller, has_body).await;
+                let answer = operation.respond(&self.sessions, &self.settings, &head, &caller, has_body).await;
                 return self.finish(operation.kind(), answer, started);
             }
         }
@@ -380,7 +383,7 @@ impl<B: Backend> Api<B> {
         let caller = &caller.refreshed();
         let _permit = if wait.is_none() { caller.acquire_permit()? } else { None };
         if let Some(id) = extras.as_ref().and_then(|extras| extras.options.session()) {
-            check_bindings(&self.backend, caller, id, deadline).await?;
+            self.sessions.check_use(caller, id, deadline).await?;
         }
         let idempotency = headers.idempotency_key.clone();
         let idempotency =

@@ -1,8 +1,11 @@
 //! The routes of sessions: `/v1/sessions` and `/v1/sessions/{id}`.
 
 mod operator;
+mod tenants;
 
 pub use operator::audit_session_delete;
+pub(crate) use tenants::Sessions;
+pub use tenants::session_note;
 
 use crate::backend::{Backend, SessionAction, SessionReply, SessionRequest};
 use crate::metrics::RequestKind;
@@ -63,7 +66,7 @@ impl<'a> SessionOperation<'a> {
 
     pub(crate) async fn respond(
         self,
-        backend: &impl Backend,
+        sessions: &Sessions<impl Backend>,
         settings: &ApiSettings,
         head: &Parts,
         caller: &Caller,
@@ -83,10 +86,11 @@ impl<'a> SessionOperation<'a> {
         let _permit = if matches!(self, Self::Create) { caller.acquire_permit()? } else { None };
         // A repeated creation is harmless too, because an unused session expires.
         let access = if head.method.is_safe() { Access::Read } else { Access::Write { is_idempotent: true } };
+        let backend = &sessions.backend;
         let guard = Guard { backend, caller, deadline, access };
         let (failed, json) = (|failure| reply::failure(failure, access), |it| reply::json(format!("{it}\n").into()));
         let operator =
-            || caller.authorize(Permission::Sessions).map(|grant| Operator { backend, caller, grant, deadline });
+            || caller.authorize(Permission::Sessions).map(|grant| Operator { sessions, caller, grant, deadline });
         match action {
             SessionAction::ListAll { from, limit } => {
                 let [.., user] = request::parameters(head.uri.query(), LIST_PARAMETERS)?;
@@ -97,8 +101,12 @@ impl<'a> SessionOperation<'a> {
                 return operator()?.inspect(id).await.map(json).map_err(failed);
             }
             SessionAction::End(id) if is_operator => return operator()?.end(id).await,
-            SessionAction::End(id) => check_bindings(backend, caller, id, deadline).await?,
-            SessionAction::KeepAlive(id) => guard.check_keep_alive(id).await?,
+            SessionAction::End(id) => sessions.check_use(caller, id, deadline).await?,
+            SessionAction::Inspect(id) => sessions.check_tenant(caller, id, deadline).await.map_err(failed)?,
+            SessionAction::KeepAlive(id) => {
+                sessions.check_tenant(caller, id, deadline).await.map_err(failed)?;
+                guard.check_keep_alive(id).await?;
+            }
             _ => {}
         }
         let reply = backend.session(caller.authorize(SessionRequest { action, owner, deadline })?).await;
@@ -115,8 +123,13 @@ impl<'a> SessionOperation<'a> {
             }
             SessionReply::Found(session) => describe(&session),
             SessionReply::Page(page) => {
-                let SessionPage { sessions, next } = guard.visible(page).await?;
-                describe_page(sessions.iter().map(describe).collect(), next)
+                let page = guard.visible(page).await?;
+                let ids = Vec::from_iter(page.sessions.iter().map(|session| session.id));
+                let foreign = sessions.of_other_tenants(caller, &ids, deadline).await.map_err(failed)?;
+                describe_page(
+                    page.sessions.iter().filter(|it| !foreign.contains(&it.id)).map(describe).collect(),
+                    page.next,
+                )
             }
         };
         Ok(json(document))
@@ -127,7 +140,8 @@ impl<'a> SessionOperation<'a> {
         Ok(match self {
             Self::Create => {
                 let [ttl] = request::parameters(query, ["ttl"])?;
-                let details = Details { is_anonymous: caller.anonymous_ranges().is_some(), ..Details::default() };
+                let (is_anonymous, note) = (caller.anonymous_ranges().is_some(), session_note(caller, None));
+                let details = Details { is_anonymous, note, ..Details::default() };
                 SessionAction::Create { ttl: ttl.as_deref().map_or(Ok(DEFAULT_TTL), parse_ttl)?, details }
             }
             Self::List => {
@@ -144,15 +158,14 @@ impl<'a> SessionOperation<'a> {
     }
 }
 
-/// Checks that an anonymous client may use a session, before it ends the session or binds a key.
-pub(crate) async fn check_bindings(
-    backend: &impl Backend,
-    caller: &Caller,
-    id: SessionId,
-    deadline: Instant,
-) -> Result<(), Problem> {
-    let guard = Guard { backend, caller, deadline, access: Access::Write { is_idempotent: true } };
-    if guard.may_use(id).await? { Ok(()) } else { Err(guard.refusal()) }
+impl<B: Backend> Sessions<B> {
+    /// Checks that a tenant or an anonymous client may use a session, before it ends the session or binds a key.
+    pub(crate) async fn check_use(&self, caller: &Caller, id: SessionId, deadline: Instant) -> Result<(), Problem> {
+        let access = Access::Write { is_idempotent: true };
+        self.check_tenant(caller, id, deadline).await.map_err(|failure| reply::failure(failure, access))?;
+        let guard = Guard { backend: &self.backend, caller, deadline, access };
+        if guard.may_use(id).await? { Ok(()) } else { Err(guard.refusal()) }
+    }
 }
 
 /// The checks of an anonymous client that may write only some keys. Such a client shares the empty owner with native

@@ -17,7 +17,7 @@ use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutId, CutPart};
 use scatter_protocol::range::Snapshot;
 use scatter_protocol::ring::{Key, Position};
 use scatter_protocol::scan::{Page, RowsBuilder, Scan};
-use scatter_protocol::session::SessionInfo;
+use scatter_protocol::session::{Details, SessionId, SessionInfo};
 use scatter_protocol::time::LogTime;
 use scatter_protocol::txn::{Action, Branch, KeyRow, OpResult, Test, Transaction, TxnResult};
 use scatter_protocol::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion, Slot, Version};
@@ -60,6 +60,7 @@ struct State {
     cuts: HashMap<CutId, View>,
     last_sweep: Option<CutAction>,
     sessions: BTreeMap<Position, SessionInfo>,
+    details: BTreeMap<SessionId, Details>,
 }
 
 /// The keys of a cut, in ring order.

@@ -9,9 +9,9 @@ use crate::metrics::ApiMetrics;
 use crate::outgoing::reread_budget;
 use crate::reply;
 use crate::request::{self, Headers, malformed};
-use crate::sessions::check_bindings;
+use crate::sessions::Sessions;
 use crate::settings::ApiSettings;
-use crate::writes::Writes;
+use crate::writes::{Purpose, Writes};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Response, header};
@@ -36,7 +36,7 @@ type Rendered = (Vec<u8>, Option<Lease>);
 
 /// Runs transactions through a backend.
 pub(crate) struct Transactions<B> {
-    backend: B,
+    sessions: Sessions<B>,
     writes: Writes<B>,
     settings: ApiSettings,
     body_idle: Duration,
@@ -48,7 +48,7 @@ pub(crate) struct Transactions<B> {
 impl<B: Backend> Transactions<B> {
     /// Creates the handler. `bodies` and `replies` are the memory budgets for request and response bodies.
     pub(crate) fn new(
-        backend: B,
+        sessions: Sessions<B>,
         writes: Writes<B>,
         settings: &ApiSettings,
         http: &HttpSettings,
@@ -56,7 +56,7 @@ impl<B: Backend> Transactions<B> {
         replies: Budget,
     ) -> Self {
         let body_idle = Duration::from_millis(http.body_idle_ms);
-        Self { backend, writes, settings: settings.clone(), body_idle, bodies, replies, rereads: reread_budget() }
+        Self { sessions, writes, settings: settings.clone(), body_idle, bodies, replies, rereads: reread_budget() }
     }
 
     /// Handles `POST /v1/txn`. Any `Content-Type` is accepted, because the server has already rejected a browser's
@@ -93,7 +93,7 @@ impl<B: Backend> Transactions<B> {
         // Each step counts as one request. Admission has already counted the first.
         caller.charge_requests(request.transaction.steps() - 1);
         if let Some(id) = request.transaction.session() {
-            check_bindings(&self.backend, caller, id, deadline).await?;
+            self.sessions.check_use(caller, id, deadline).await?;
         }
         let shape = ReplyShape::new(&request.transaction, has_else);
         let (json, memory) = if request.transaction.is_read_only() {
@@ -135,7 +135,7 @@ impl<B: Backend> Transactions<B> {
             idempotency_key: headers.idempotency_key,
             deadline,
         })?;
-        let result = self.writes.transact(&caller, request).await.map_err(|problem| {
+        let result = self.writes.transact(&caller, request, Purpose::Put).await.map_err(|problem| {
             // The client sent no list of operations that an index could refer to.
             Problem { detail: problem.detail.trim_start_matches("then[0]: ").to_owned().into(), ..problem }
         })?;
@@ -156,7 +156,7 @@ impl<B: Backend> Transactions<B> {
     ) -> Result<Rendered, Problem> {
         let (mut reserved, mut reread) = (None, None);
         loop {
-            let json = shape.render(&self.writes.transact(caller, request.clone()).await?)?;
+            let json = shape.render(&self.writes.transact(caller, request.clone(), Purpose::Transaction).await?)?;
             let length = json.len();
             if length <= SMALL_REPLY_BYTES {
                 return Ok((json, None));
@@ -187,7 +187,7 @@ impl<B: Backend> Transactions<B> {
             self.replies.lease(caller).reserve(readable, request.deadline.into()).await?;
         }
         let retryable = request.idempotency_key.is_some();
-        let json = shape.render(&self.writes.transact(caller, request).await?)?;
+        let json = shape.render(&self.writes.transact(caller, request, Purpose::Transaction).await?)?;
         let memory = (json.len() > SMALL_REPLY_BYTES).then(|| self.replies.acquire_now(caller, json.len()));
         let memory = memory.transpose().map_err(|full| {
             let detail = format!("the transaction ran, but its result was dropped: {}", full.detail);

@@ -1,34 +1,59 @@
 //! The audit log: JSON lines written to a file or to the program's log. Writing never blocks. Lines that do not fit in
-//! the queue are dropped and counted.
+//! the queue are dropped and counted, and a team that fills the queue loses only its own.
+
+mod files;
+mod losses;
+
+pub use losses::AuditLosses;
 
 use crate::escape_controls;
 use crate::rejection::Rejection;
+use files::Files;
+use losses::Losses;
 use parking_lot::Mutex;
 use scatter_tls::FileError;
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::fs::File;
-use std::io::{self, Write as _};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender};
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender};
+use std::sync::{Arc, OnceLock};
 
-/// The size at which the file is rotated. One rotated file is kept.
-const ROTATION_BYTES: u64 = 64 << 20;
+/// The capacity of the queue to the file.
+const MAX_QUEUED_BYTES: usize = 32 << 20;
 
-const MAX_QUEUED_LINES: usize = 4096;
+/// While a queue is more than half full, each team may add only this fraction of its capacity.
+const TEAM_SHARE_DIVISOR: usize = 64;
 
-/// The maximum number of separate rejection counters per minute. Further clients are counted together as `(others)`.
+/// The maximum number of teams whose shares of a queue are counted. All shares then start again.
+const MAX_CROWDING_TEAMS: usize = 16_384;
+
+/// The size above which further queued lines wait for the next write.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// Returns the used and the total bytes of the queue of the program's log.
+static LOG_BACKLOG: OnceLock<fn() -> (usize, usize)> = OnceLock::new();
+
+/// The maximum number of separate rejection counters per minute. Further clients are counted together as [`OTHERS`],
+/// in up to as many counters by team.
 const MAX_REJECTION_KEYS: usize = 1024;
+const OTHERS: &str = "(others)";
 
 /// The maximum number of lines per minute for the refused writes of one user and address, and the kind of the rest.
 const MAX_REFUSED_WRITE_LINES: u64 = 10;
 const REFUSED_WRITE: &str = "write";
 
-/// The user name, client address and kind by which rejections are grouped.
-type RejectionKey = (String, Option<IpAddr>, &'static str);
+/// The client that has caused a line.
+#[derive(Clone, Copy)]
+pub(crate) struct Source<'a> {
+    pub(crate) caller: &'a str,
+    pub(crate) team: &'a str,
+    pub(crate) from: Option<IpAddr>,
+}
+
+/// The user name, team, client address and kind by which rejections are grouped.
+type RejectionKey = (String, String, Option<IpAddr>, &'static str);
 
 /// The rejections of one [`RejectionKey`].
 #[derive(Default)]
@@ -41,8 +66,11 @@ struct Repeats {
 #[derive(Default)]
 pub struct Audit {
     /// The queue to the file writer thread, or `None` if lines go to the program's log.
-    lines: Option<SyncSender<String>>,
-    dropped: Arc<AtomicU64>,
+    lines: Option<Sender<String>>,
+    queued_bytes: Arc<AtomicUsize>,
+    /// The bytes that each team has queued since the queue became half full.
+    crowding: Mutex<HashMap<String, usize>>,
+    losses: Arc<Losses>,
     /// The rejections since the last call of `log_summary`.
     repeats: Mutex<HashMap<RejectionKey, Repeats>>,
 }
@@ -51,16 +79,20 @@ impl Audit {
     /// The `tracing` target of audit lines that go to the program's log.
     pub const TARGET: &str = "audit";
 
+    /// Sets the function that returns the used and the total bytes of the queue of the program's log.
+    pub fn watch_log(backlog: fn() -> (usize, usize)) {
+        LOG_BACKLOG.get_or_init(|| backlog);
+    }
+
     pub(crate) fn open(path: &Path) -> Result<Self, FileError> {
         if path.as_os_str().is_empty() {
             return Ok(Self::default());
         }
         let error = |error| FileError::new(Some("auth.audit_file"), path, format!("it cannot be written: {error}"));
-        append(path).map_err(error)?;
-        let (lines, waiting) = std::sync::mpsc::sync_channel(MAX_QUEUED_LINES);
+        let (lines, waiting) = std::sync::mpsc::channel();
         let audit = Self { lines: Some(lines), ..Self::default() };
-        let (path, dropped) = (path.to_owned(), audit.dropped.clone());
-        let writer = move || run_writer(&path, &waiting, &dropped, ROTATION_BYTES);
+        let (files, queued) = (Files::open(path, audit.losses.clone()).map_err(error)?, audit.queued_bytes.clone());
+        let writer = move || run_writer(files, &waiting, &queued);
         std::thread::Builder::new().name("audit".to_owned()).spawn(writer).map_err(error)?;
         Ok(audit)
     }
@@ -70,41 +102,72 @@ impl Audit {
     pub fn record(&self, event: &str, mut fields: Value) {
         fields["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
         fields["event"] = event.into();
-        let line = escape_controls(&fields.to_string(), &[]);
-        match &self.lines {
-            None => tracing::info!(target: Audit::TARGET, "{line}"),
-            Some(lines) if lines.try_send(format!("{line}\n")).is_ok() => {}
-            Some(_) => _ = self.dropped.fetch_add(1, Ordering::Relaxed),
+        let (line, team) = (escape_controls(&fields.to_string(), &[]), fields["team"].as_str().unwrap_or_default());
+        if !self.has_room(team, line.len()) {
+            return self.losses.count_dropped(1, format_args!("the queue has no room for the team `{team}`"));
+        }
+        let Some(lines) = &self.lines else { return tracing::info!(target: Audit::TARGET, "{line}") };
+        self.queued_bytes.fetch_add(line.len() + 1, Ordering::Relaxed);
+        if lines.send(format!("{line}\n")).is_err() {
+            self.losses.count_dropped(1, format_args!("the writer has stopped"));
         }
     }
 
-    /// Returns the number of lines that could not be written to the audit file.
-    #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
+    /// Like [`Self::record`], with the fields of `source`.
+    pub(crate) fn record_of(&self, Source { caller, team, from }: Source<'_>, event: &str, mut fields: Value) {
+        (fields["caller"], fields["team"], fields["from"]) = (caller.into(), team.into(), json!(from));
+        self.record(event, fields);
     }
 
-    /// Logs the first rejection for each combination of user, address and kind. Repeats are counted instead of logged,
-    /// and `log_summary` later reports the count.
-    pub(crate) fn record_rejection(&self, event: &str, caller: &str, from: Option<IpAddr>, rejection: &Rejection) {
-        if self.admit(caller, from, rejection.kind.name(), 1) {
-            self.record(
-                event,
-                json!({ "caller": caller, "from": from, "kind": rejection.kind.name(), "text": rejection.text }),
-            );
+    fn has_room(&self, team: &str, bytes: usize) -> bool {
+        let (used, capacity) = match LOG_BACKLOG.get() {
+            Some(backlog) if self.lines.is_none() => backlog(),
+            _ => (self.queued_bytes.load(Ordering::Relaxed), MAX_QUEUED_BYTES),
+        };
+        let mut crowding = self.crowding.lock();
+        if used <= capacity / 2 {
+            // A flood keeps the queue near the half. It must not get a new share at each crossing.
+            if used <= capacity / 4 {
+                crowding.clear();
+            }
+            return true;
+        }
+        let own = crowding.get(team).copied().unwrap_or(0) + bytes;
+        let has_room = own <= capacity / TEAM_SHARE_DIVISOR && used + bytes <= capacity;
+        if has_room {
+            if crowding.len() >= MAX_CROWDING_TEAMS {
+                crowding.clear();
+            }
+            crowding.insert(team.to_owned(), own);
+        }
+        has_room
+    }
+
+    /// Returns the lines that were dropped or rotated away since the program started.
+    #[must_use]
+    pub fn losses(&self) -> AuditLosses {
+        self.losses.read()
+    }
+
+    /// Logs the first rejection for each combination of source and kind. Repeats are counted instead of logged, and
+    /// `log_summary` later reports the count.
+    pub(crate) fn record_rejection(&self, event: &str, source: Source<'_>, rejection: &Rejection) {
+        if self.admit(source, rejection.kind.name(), 1) {
+            self.record_of(source, event, json!({ "kind": rejection.kind.name(), "text": rejection.text }));
         }
     }
 
     /// Returns true if a line about a refused write may be logged. Otherwise the line is counted as a repeat.
-    pub(crate) fn admit_refused_write(&self, caller: &str, from: Option<IpAddr>) -> bool {
-        self.admit(caller, from, REFUSED_WRITE, MAX_REFUSED_WRITE_LINES)
+    pub(crate) fn admit_refused_write(&self, source: Source<'_>) -> bool {
+        self.admit(source, REFUSED_WRITE, MAX_REFUSED_WRITE_LINES)
     }
 
-    fn admit(&self, caller: &str, from: Option<IpAddr>, kind: &'static str, max_lines: u64) -> bool {
+    fn admit(&self, Source { caller, team, from }: Source<'_>, kind: &'static str, max_lines: u64) -> bool {
         let mut all = self.repeats.lock();
-        let mut key = (caller.to_owned(), from, kind);
+        let mut key = (caller.to_owned(), team.to_owned(), from, kind);
         if all.len() >= MAX_REJECTION_KEYS && !all.contains_key(&key) {
-            key = ("(others)".to_owned(), None, kind);
+            key =
+                (OTHERS.to_owned(), if all.len() < 2 * MAX_REJECTION_KEYS { key.1 } else { OTHERS.into() }, None, kind);
         }
         let Repeats { logged, suppressed } = all.entry(key).or_default();
         let is_admitted = *logged < max_lines;
@@ -112,66 +175,62 @@ impl Audit {
         is_admitted
     }
 
-    /// Logs and resets the counts of repeated rejections. Call this once a minute.
+    /// Logs and resets the counts of repeated rejections, and logs unreported losses. Call this once a minute.
     pub fn log_summary(&self) {
         let repeats = std::mem::take(&mut *self.repeats.lock());
-        for ((caller, from, kind), repeats) in repeats.into_iter().filter(|(_, repeats)| repeats.suppressed > 0) {
-            self.record(
-                "more_refusals",
-                json!({ "caller": caller, "from": from, "kind": kind, "count": repeats.suppressed }),
-            );
+        for ((caller, team, from, kind), repeats) in repeats.into_iter().filter(|(_, it)| it.suppressed > 0) {
+            let fields = json!({ "kind": kind, "count": repeats.suppressed });
+            self.record_of(Source { caller: &caller, team: &team, from }, "more_refusals", fields);
         }
+        self.losses.log_pending();
     }
 }
 
-fn append(path: &Path) -> io::Result<File> {
-    File::options().create(true).append(true).open(path)
-}
-
-/// Writes queued lines to the file. Reopens the file for each batch, so that other tools can move or delete it.
-fn run_writer(path: &Path, waiting: &Receiver<String>, dropped: &AtomicU64, file_bytes: u64) {
-    while let Ok(first) = waiting.recv() {
-        let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(MAX_QUEUED_LINES)).collect();
-        if write(path, &lines.concat(), file_bytes).is_err() {
-            dropped.fetch_add(lines.len() as u64, Ordering::Relaxed);
+fn run_writer(mut files: Files, waiting: &Receiver<String>, queued_bytes: &AtomicUsize) {
+    while let Ok(mut lines) = waiting.recv() {
+        while lines.len() < BATCH_BYTES
+            && let Ok(line) = waiting.try_recv()
+        {
+            lines += &line;
         }
+        files.write(&lines);
+        queued_bytes.fetch_sub(lines.len(), Ordering::Relaxed);
     }
-}
-
-fn write(path: &Path, lines: &str, file_bytes: u64) -> io::Result<()> {
-    if std::fs::metadata(path).is_ok_and(|file| file.len() >= file_bytes) {
-        let mut older = PathBuf::from(path).into_os_string();
-        older.push(".1");
-        std::fs::rename(path, older)?;
-    }
-    let mut file = append(path)?;
-    let length = file.metadata()?.len();
-    // Truncate after a failed write, because a partial line would also corrupt the next line.
-    file.write_all(lines.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn rotation_keeps_one_old_file() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let read = |name| std::fs::read_to_string(directory.path().join(name)).expect("a file");
-        for line in ["one\n", "two\n", "three\n", "four\n", "five\n"] {
-            write(&directory.path().join("audit"), line, 8).expect("written");
-        }
-        assert_eq!((read("audit.1"), read("audit")), ("three\nfour\n".to_owned(), "five\n".to_owned()));
+    fn stalled() -> (Audit, Receiver<String>) {
+        let (lines, waiting) = std::sync::mpsc::channel();
+        (Audit { lines: Some(lines), ..Audit::default() }, waiting)
+    }
+
+    const fn of(team: &str) -> Source<'_> {
+        Source { caller: "a", team, from: None }
     }
 
     #[test]
-    fn logs_first_rejection_and_counts_repeats() {
-        let (lines, waiting) = std::sync::mpsc::sync_channel(2);
-        let audit = Audit { lines: Some(lines), ..Audit::default() };
-        (0..5).for_each(|_| audit.record_rejection("refused", "a", None, &Rejection::unauthenticated("no")));
+    fn logs_first_rejection_of_each_team_and_counts_repeats() {
+        let (audit, waiting) = stalled();
+        for team in ["x", "x", "x", "y"] {
+            audit.record_rejection("refused", of(team), &Rejection::unauthenticated("no"));
+        }
         audit.log_summary();
-        audit.record("one too many", json!({}));
-        let listed: Vec<Value> = waiting.try_iter().map(|line| serde_json::from_str(&line).expect("JSON")).collect();
-        assert_eq!((&listed[0]["text"], &listed[1]["count"], audit.dropped()), (&json!("no"), &json!(4), 1));
+        let lines = waiting.try_iter().map(|line| serde_json::from_str::<Value>(&line).expect("JSON"));
+        let listed = Value::from_iter(lines.map(|it| json!([it["team"], it["text"], it["count"]])));
+        assert_eq!(listed, json!([["x", "no", null], ["y", "no", null], ["x", null, 2]]));
+    }
+
+    #[test]
+    fn a_team_that_fills_the_queue_loses_only_its_own_lines() {
+        let (audit, waiting) = stalled();
+        audit.queued_bytes.store(MAX_QUEUED_BYTES / 2, Ordering::Relaxed);
+        (0..10).for_each(|_| audit.record_of(of("busy"), "write", json!({ "keys": "k".repeat(100_000) })));
+        audit.record_of(of("quiet"), "write", json!({ "keys": "k".repeat(100_000) }));
+        assert!(waiting.try_iter().last().expect("lines").contains("quiet"));
+        let losses = audit.losses();
+        assert!(losses.dropped == 4 && losses.cause.contains("`busy`"), "{losses:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! Authentication: holds the active auth file and resolves credentials to a [`Caller`].
 
-use crate::audit::Audit;
+use crate::audit::{Audit, Source};
 use crate::caller::{Caller, CallerInner};
 use crate::counters::Counters;
 use crate::issuer::Issuer;
@@ -247,24 +247,24 @@ impl Auth {
         self.0.rejections[kind as usize].load(Ordering::Relaxed)
     }
 
-    pub(crate) fn record_rejection(&self, event: &str, caller: &str, address: Option<IpAddr>, rejection: &Rejection) {
+    pub(crate) fn record_rejection(&self, event: &str, source: Source<'_>, rejection: &Rejection) {
         self.0.rejections[rejection.kind as usize].fetch_add(1, Ordering::Relaxed);
-        self.0.audit.record_rejection(event, caller, address, rejection);
+        self.0.audit.record_rejection(event, source, rejection);
     }
 
     /// Counts and audits a connection that was rejected before its first request.
     pub fn record_rejected_connection(&self, address: Option<IpAddr>, why: &str) {
-        self.record_rejection("refused", "(connection)", address, &Rejection::unauthenticated(why));
+        let source = Source { caller: "(connection)", team: "(unknown)", from: address };
+        self.record_rejection("refused", source, &Rejection::unauthenticated(why));
     }
 
     /// Records in the audit log that a token was sent insecurely. The audit line names the user to whom the token
     /// belongs.
     pub fn record_exposed_token(&self, credentials: Credentials<'_>, address: Option<IpAddr>, how: &str) {
         if let Credentials::One(header) = credentials {
-            let name = self
-                .authenticate_header(header, address, &self.0.active.load())
-                .map_or_else(|_| "(unknown)".to_owned(), |user| user.name);
-            self.record_rejection("exposed", &format!("{name} (exposed)"), address, &Rejection::unauthenticated(how));
+            let user = self.authenticate_header(header, address, &self.0.active.load()).unwrap_or_else(User::unknown);
+            let source = Source { caller: &format!("{} (exposed)", user.name), team: user.team(), from: address };
+            self.record_rejection("exposed", source, &Rejection::unauthenticated(how));
         }
     }
 
@@ -313,6 +313,10 @@ impl Auth {
             Some(address) => self.0.accounts.account(&format!("{ANYONE} at {address}"), user.team(), user.limits),
             None => self.0.accounts.account(user.account_name(), user.team(), user.limits),
         });
+        let (user, account) = match account.transpose() {
+            Ok(account) => (user, account),
+            Err(rejection) => (User { name: user.name, ..User::unknown(rejection) }, None),
+        };
         let is_enforced = !is_http || self.mode() == Mode::On;
         Caller(Arc::new(CallerInner {
             auth: self.clone(),
@@ -394,7 +398,9 @@ impl ConnectionAuth {
     /// Authenticates a request. Reuses the cached result if the credentials are unchanged and still valid.
     pub fn caller(&mut self, credentials: Credentials<'_>) -> Caller {
         let is_same = |last: &&Caller| match (&last.0.credential, credentials) {
-            (Credential::NotRequired, _) | (Credential::Names(_), Credentials::None) => last.is_current(),
+            (Credential::NotRequired, _) | (Credential::Names(_), Credentials::None) => {
+                last.0.user.error.is_none() && last.is_current()
+            }
             (Credential::Header(known), Credentials::One(header)) => {
                 let is_equal = constant_time_eq(known, header);
                 is_equal && last.0.user.error.is_none() && last.is_current()

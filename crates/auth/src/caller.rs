@@ -1,5 +1,6 @@
 //! Authorization: checks each request against the user's roles and limits.
 
+use crate::audit::Source;
 use crate::auth::{Auth, Credential};
 use crate::limits::{Account, BandwidthMeter, RequestPermit};
 use crate::permission::{AdminOperation, Keys, Permission, RequiresPermissions};
@@ -8,6 +9,7 @@ use crate::rejection::{Rejection, RejectionKind};
 use crate::role::Pattern;
 use crate::settings::Mode;
 use crate::time;
+use crate::token;
 use crate::user::{ANYONE, User, session_owner};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -180,8 +182,12 @@ impl Caller {
         self.0.auth.counters().count_storage_refusal(self.0.user.team(), prefix);
     }
 
+    fn source(&self) -> Source<'_> {
+        Source { caller: self.name(), team: self.0.user.team(), from: self.0.address }
+    }
+
     fn record_rejection(&self, event: &str, rejection: &Rejection) {
-        self.0.auth.record_rejection(event, self.name(), self.0.address, rejection);
+        self.0.auth.record_rejection(event, self.source(), rejection);
         if self.0.account.is_some() {
             self.0.auth.counters().count_rejection(self.0.user.team(), rejection.kind);
         }
@@ -232,6 +238,25 @@ impl Caller {
         Some(self.name()).filter(|name| self.0.user.is_authenticated && *name != ANYONE)
     }
 
+    /// Returns the tenant of a user with a JWT, which is empty if the user owns no prefix. Tokens with one subject and
+    /// different tenants share neither sessions nor idempotency keys.
+    #[must_use]
+    pub fn tenant(&self) -> Option<&str> {
+        self.0.user.tenant.as_deref()
+    }
+
+    /// Returns the form of an idempotency key that only this user and tenant can produce. Returns `None` for an
+    /// anonymous client, and unless authentication is enforced.
+    #[must_use]
+    pub fn private_idempotency_key(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let user = self.user().filter(|_| self.0.is_enforced)?;
+        let tenant = self.tenant().unwrap_or_default();
+        let lengths = [user.len(), tenant.len()].map(|length| (length as u64).to_be_bytes());
+        let hash = token::hash(&[lengths.as_flattened(), user.as_bytes(), tenant.as_bytes(), key].concat());
+        // No header contains a zero byte, so an anonymous client cannot send this form.
+        Some([&[0], &hash[..]].concat())
+    }
+
     /// Returns the owner of this client's sessions: the [user](Self::user), or no bytes without one. A long name is
     /// replaced by its hash.
     #[must_use]
@@ -250,7 +275,13 @@ impl Caller {
     /// for a client that may write all keys.
     #[must_use]
     pub fn anonymous_ranges(&self) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
-        (self.user().is_none() && !self.may(Permission::WriteRange(Keys::All))).then(|| {
+        if self.user().is_none() { self.writable_ranges() } else { None }
+    }
+
+    /// Returns the sorted key ranges that the client may write, or `None` if it may write all keys.
+    #[must_use]
+    pub fn writable_ranges(&self) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
+        (!self.may(Permission::WriteRange(Keys::All))).then(|| {
             let mut ranges = Vec::from_iter(self.0.user.roles.iter().flat_map(|role| &role.write).map(Pattern::range));
             ranges.sort_unstable();
             ranges
@@ -281,11 +312,12 @@ impl Caller {
     }
 
     /// Returns the key that identifies this client when resources are divided fairly between clients. An authenticated
-    /// user is identified by name alone, or by the prefix that its claims give. Any other client is identified by name
-    /// and IP address.
+    /// user is identified by name and tenant, or by the prefix that its claims give. Any other client is identified by
+    /// name and IP address.
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
-        (self.0.user.account_name(), self.0.address.filter(|_| self.user().is_none()))
+        let user = &self.0.user;
+        (user.fair_name.as_deref().unwrap_or(user.account_name()), self.0.address.filter(|_| self.user().is_none()))
     }
 
     /// Returns a hash of [`Self::identity`]. Admission control shares a busy cluster equally between these flows.
@@ -354,10 +386,9 @@ impl Caller {
         }
     }
 
-    /// Writes an audit line with the user's name and address.
-    pub fn audit(&self, event: &str, mut fields: Value) {
-        (fields["caller"], fields["from"]) = (self.name().into(), json!(self.0.address));
-        self.0.auth.audit().record(event, fields);
+    /// Writes an audit line with the user's name, team and address.
+    pub fn audit(&self, event: &str, fields: Value) {
+        self.0.auth.audit().record_of(self.source(), event, fields);
     }
 
     /// Audits a write of `keys`, with the members of the JSON object `fields`. Many keys take several lines.
@@ -376,7 +407,7 @@ impl Caller {
                     Err(_) => encoded.push(STANDARD.encode(key)),
                 }
             }
-            if is_refused && !self.0.auth.audit().admit_refused_write(self.name(), self.0.address) {
+            if is_refused && !self.0.auth.audit().admit_refused_write(self.source()) {
                 return;
             }
             let mut line = fields.clone();

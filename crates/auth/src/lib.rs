@@ -39,7 +39,7 @@ mod time;
 pub mod token;
 mod user;
 
-pub use audit::Audit;
+pub use audit::{Audit, AuditLosses};
 pub use auth::{Auth, ConnectionAuth, Credentials};
 pub use caller::{Authorized, Caller};
 pub use escape::{escape_controls, is_control};

@@ -3,16 +3,20 @@
 use crate::counters::{Counters, RequestCounters};
 use crate::rejection::Rejection;
 use crate::user::ANYONE;
+use parking_lot::Mutex;
 use scatter_protocol::admission::Limiter;
+use std::collections::HashMap;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-/// The maximum number of usage accounts (per-user counters) in the cache. If a user's account is evicted, that user's
-/// recorded usage restarts from zero.
-const MAX_ACCOUNTS: usize = 16_384;
+/// The maximum number of usage accounts of authenticated users, and that of anonymous addresses.
+const MAX_ACCOUNTS: usize = 65_536;
+
+/// The shortest time between two searches of a full table for idle accounts.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The burst allowance. A user may consume at once as much as a rate limit allows over this duration.
 const BURST: Duration = Duration::from_secs(1);
@@ -45,9 +49,28 @@ impl Limits {
 
 /// The usage accounts of all users. An account survives a reload of the auth file if its team and limits are the same.
 pub(crate) struct Accounts {
-    accounts: quick_cache::sync::Cache<(String, String, Limits), Arc<Account>>,
+    users: Mutex<Table>,
+    /// Anonymous clients have their own table, so that they cannot lock users out.
+    anonymous: Mutex<Table>,
     pub(crate) counters: Counters,
     load: Arc<Load>,
+}
+
+/// Accounts by name, team and limits. Only an idle account is dropped, because its user's usage restarts from zero.
+#[derive(Default)]
+struct Table {
+    accounts: HashMap<(String, String, Limits), Arc<Account>>,
+    swept: Option<Instant>,
+}
+
+impl Table {
+    fn make_room(&mut self) -> bool {
+        if self.accounts.len() >= MAX_ACCOUNTS && self.swept.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL) {
+            self.accounts.retain(|_, account| Arc::strong_count(account) > 1 || account.has_recent_usage());
+            self.swept = Some(Instant::now());
+        }
+        self.accounts.len() < MAX_ACCOUNTS
+    }
 }
 
 /// The number of requests in flight, and the number of users with at least one request in flight.
@@ -83,34 +106,53 @@ pub(crate) struct Account {
 impl Accounts {
     pub(crate) fn new(maximum_in_flight: usize) -> Self {
         let load = Load { half: maximum_in_flight / 2, requests: 0.into(), callers: 0.into() };
-        let accounts = quick_cache::sync::Cache::new(MAX_ACCOUNTS);
-        Self { accounts, counters: Counters::default(), load: Arc::new(load) }
+        Self {
+            users: Mutex::default(),
+            anonymous: Mutex::default(),
+            counters: Counters::default(),
+            load: Arc::new(load),
+        }
     }
 
-    pub(crate) fn account(&self, name: &str, team: &str, limits: Limits) -> Arc<Account> {
+    /// Returns the account of a user. Fails if the user has a limit that cannot be tracked.
+    pub(crate) fn account(&self, name: &str, team: &str, limits: Limits) -> Result<Arc<Account>, Rejection> {
         // Anonymous clients have one account per address.
         let user = name.split(" at ").next().filter(|user| *user == ANYONE).unwrap_or(name);
-        let open = || {
-            Ok::<_, !>(Arc::new(Account {
-                name: name.to_owned(),
-                limits,
-                opened: Instant::now(),
-                requests: self.counters.requests_of(user, team),
-                covered_until: 0.into(),
-                requests_until: 0.into(),
-                keep_alives_until: 0.into(),
-                connections: 0.into(),
-                in_flight: 0.into(),
-                releases: 0.into(),
-                load: self.load.clone(),
-            }))
-        };
-        let Ok(account) = self.accounts.get_or_insert_with(&(name.to_owned(), team.to_owned(), limits), open);
-        account
+        let key = (name.to_owned(), team.to_owned(), limits);
+        let mut table = if user == ANYONE { &self.anonymous } else { &self.users }.lock();
+        if let Some(account) = table.accounts.get(&key) {
+            return Ok(account.clone());
+        }
+        let has_room = table.make_room();
+        if !has_room && limits != Limits::default() {
+            let text = format!("the limits of {name} cannot be enforced, because {MAX_ACCOUNTS} others are active");
+            return Err(Rejection::quota(Limiter::UserRate, text, SWEEP_INTERVAL));
+        }
+        let account = Arc::new(Account {
+            name: name.to_owned(),
+            limits,
+            opened: Instant::now(),
+            requests: self.counters.requests_of(user, team),
+            covered_until: 0.into(),
+            requests_until: 0.into(),
+            keep_alives_until: 0.into(),
+            connections: 0.into(),
+            in_flight: 0.into(),
+            releases: 0.into(),
+            load: self.load.clone(),
+        });
+        table.accounts.extend(has_room.then(|| (key, account.clone())));
+        Ok(account)
     }
 }
 
 impl Account {
+    /// Returns true if earlier requests still count against a rate limit.
+    fn has_recent_usage(&self) -> bool {
+        let now = self.age_nanos();
+        [&self.covered_until, &self.requests_until, &self.keep_alives_until].iter().any(|it| it.load(Relaxed) > now)
+    }
+
     /// Returns the time until the user is back within the bandwidth limit, or `None` if the user is within it.
     pub(crate) fn throttle_delay(&self) -> Option<Duration> {
         self.limits.bytes_per_second?;
@@ -260,7 +302,7 @@ mod tests {
     fn requests_are_counted_for_a_bounded_number_of_users() {
         let accounts = Accounts::new(16);
         for name in (0..1000).flat_map(|number| [format!("{ANYONE} at ::{number}"), format!("user {number}")]) {
-            accounts.account(&name, "team", Limits::default()).charge_requests(2);
+            accounts.account(&name, "team", Limits::default()).expect("room").charge_requests(2);
         }
         let counts = BTreeMap::from_iter(accounts.counters.requests_by_user());
         assert_eq!((counts.len(), counts[ANYONE], counts["user 0"]), (MAX_COUNTED + 1, 2000, 2));
@@ -268,9 +310,22 @@ mod tests {
     }
 
     #[test]
+    fn a_full_table_refuses_instead_of_forgetting_usage() {
+        let limits = Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() };
+        let (accounts, name) = (Accounts::new(16), |number: usize| format!("{ANYONE} at {number}"));
+        let account = |number| accounts.account(&name(number), "team", limits);
+        account(0).expect("room");
+        (1..=MAX_ACCOUNTS).for_each(|number| account(number).expect("the idle one is dropped").charge_requests(10_000));
+        assert!(account(0).err().expect("no room").text.contains("cannot be enforced"));
+        assert!((1..=MAX_ACCOUNTS).all(|number| account(number).expect("known").admit().is_err()));
+        assert!(accounts.account(&name(0), "team", Limits::default()).is_ok());
+        assert!(accounts.account("user", "team", limits).is_ok());
+    }
+
+    #[test]
     fn keep_alives_have_their_own_request_rate() {
         let limits = Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() };
-        let account = Accounts::new(100).account("a", "team", limits);
+        let account = Accounts::new(100).account("a", "team", limits).expect("room");
         account.charge_requests(1000);
         assert!(account.admit().is_err() && account.admit_keep_alive().is_ok());
         assert!((0..1000).any(|_| account.admit_keep_alive().is_err()));
@@ -280,7 +335,7 @@ mod tests {
     fn greedy_user_leaves_capacity_for_others() {
         let accounts = Accounts::new(16);
         let all_of = |name| {
-            let account = accounts.account(name, "team", Limits::default());
+            let account = accounts.account(name, "team", Limits::default()).expect("room");
             std::iter::from_fn(move || account.acquire_request(false).ok()).take(100).collect::<Vec<_>>()
         };
         let greedy = all_of("greedy");
@@ -294,7 +349,7 @@ mod tests {
     fn releases_have_a_bounded_reserve_even_after_the_share_has_shrunk() {
         let accounts = Accounts::new(64);
         let all_of = |name, is_release| {
-            let account = accounts.account(name, "team", Limits::default());
+            let account = accounts.account(name, "team", Limits::default()).expect("room");
             std::iter::from_fn(move || account.acquire_request(is_release).ok()).take(100).collect::<Vec<_>>()
         };
         let first = all_of("first", false);
@@ -306,7 +361,7 @@ mod tests {
     #[test]
     fn charged_requests_delay_later_ones() {
         let limits = Limits { requests_per_second: NonZeroU32::new(10), ..Limits::default() };
-        let account = Accounts::new(16).account("a", "team", limits);
+        let account = Accounts::new(16).account("a", "team", limits).expect("room");
         assert!((0..10).all(|_| account.admit().is_ok()), "the burst is one second's worth");
         account.charge_requests(10_000);
         let wait = account.admit().expect_err("over the limit").retry_after.expect("a delay");
@@ -318,11 +373,12 @@ mod tests {
         let accounts = Accounts::new(16);
         let limits =
             Limits { bytes_per_second: NonZeroU64::new(1), connections: NonZeroU32::new(1), ..Limits::default() };
-        let account = accounts.account("a", "team", limits);
+        let account = accounts.account("a", "team", limits).expect("room");
         let permit = account.acquire_connection().expect("below the limit");
         assert!(
             accounts
                 .account("a", "team", limits)
+                .expect("room")
                 .acquire_connection()
                 .err()
                 .expect("full")
@@ -336,8 +392,9 @@ mod tests {
         assert!(
             rejection.text.contains("`bytes_per_second`") && rejection.retry_after > Some(Duration::from_secs(90_000))
         );
-        let account =
-            accounts.account("b", "team", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
+        let account = accounts
+            .account("b", "team", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() })
+            .expect("room");
         let rejection = std::iter::repeat_with(|| account.admit()).take(1000).find_map(Result::err).expect("a refusal");
         assert!(rejection.text.contains("`requests_per_second` of 1") && rejection.retry_after.is_some());
     }

@@ -90,6 +90,11 @@ impl Template {
         is_valid.then(|| [&self.head, name, &self.tail].concat())
     }
 
+    /// Returns the claim and its value, as in `namespace=shop`, for a prefix from [`Self::fill`].
+    pub(crate) fn assignment(&self, prefix: &str) -> String {
+        format!("{}={}", self.claim, self.name_in(prefix.as_bytes()).unwrap_or_default())
+    }
+
     /// Returns true if both templates find the same name in any key.
     pub(crate) fn is_aligned_with(&self, other: &Self) -> bool {
         self.head == other.head && self.name_suffix() == other.name_suffix()

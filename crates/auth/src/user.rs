@@ -6,7 +6,7 @@ use crate::rejection::{Rejection, RejectionKind};
 use crate::role::{Pattern, Role};
 use crate::token;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The name of the entry for anonymous clients. Authenticated users also get its roles.
@@ -14,6 +14,9 @@ pub const ANYONE: &str = "anyone";
 
 /// The longest owner that a session can store.
 const MAX_OWNER_BYTES: usize = 256;
+
+/// A longer tenant is replaced by its hash, because it must fit into the note of a session.
+const MAX_TENANT_BYTES: usize = 128;
 
 /// Returns the owner that the sessions of the user `name` store. A long name is replaced by its hash.
 #[must_use]
@@ -43,6 +46,11 @@ pub(crate) struct User {
     pub(crate) limits: Limits,
     /// The first prefix that the user's claims have given. All users with this prefix share their limits.
     pub(crate) derived_prefix: Option<String>,
+    /// Tells apart the tenants for which an issuer uses one subject. `None` without a JWT, and empty for a JWT that
+    /// owns no prefix.
+    pub(crate) tenant: Option<String>,
+    /// The name under which resources are divided fairly, if it differs from [`Self::account_name`].
+    pub(crate) fair_name: Option<String>,
     /// The name of the first matching entry. Many subjects of JWTs can share one entry.
     pub(crate) entry: Option<String>,
     /// The Unix time in seconds at which the credential expires.
@@ -66,8 +74,19 @@ impl User {
         Self { name: name.to_owned(), is_authenticated: name != ANYONE, roles, limits, entry, ..Self::default() }
     }
 
-    /// Adds the prefixes that the roles derive from the claims of the user's JWT.
+    /// Adds the prefixes that the roles derive from the claims of the user's JWT, and the tenant.
+    ///
+    /// The tenant consists of the claims that fill placeholders, so that a further prefix with the same claim does not
+    /// change it. Without such claims, it is the first owned prefix.
     pub(crate) fn with_claims(mut self, claims: &Map<String, Value>) -> Self {
+        let templates = self.roles.iter().flat_map(|role| &role.templates);
+        let assignments = BTreeSet::from_iter(templates.filter_map(|it| Some(it.assignment(&it.fill(claims)?))));
+        let owned = self.roles.iter().find_map(|role| role.team.clone()).filter(|_| assignments.is_empty());
+        self.fair_name = owned.as_ref().map(|prefix| format!("{} in {prefix}", self.name));
+        // The value of a claim has no `*`, so the list is unambiguous.
+        let tenant = owned.unwrap_or_else(|| Vec::from_iter(assignments).join("*"));
+        let is_short = tenant.len() <= MAX_TENANT_BYTES;
+        self.tenant = Some(if is_short { tenant } else { token::hexadecimal(&token::hash(tenant.as_bytes())) });
         for role in self.roles.iter_mut().filter(|role| !role.templates.is_empty()) {
             let prefix = Arc::make_mut(role).fill(claims);
             self.derived_prefix = self.derived_prefix.take().or(prefix);

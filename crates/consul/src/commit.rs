@@ -5,7 +5,7 @@ use crate::memory::{Stop, json_bytes};
 use crate::plan::{Op, Ops, Plan, State, Verb, plan};
 use crate::routes::Call;
 use scatter_api::TxnRequest;
-use scatter_api::adapter::{Effect, RequestKind, WriteAudit, malformed};
+use scatter_api::adapter::{Effect, Purpose, RequestKind, WriteAudit, malformed};
 use scatter_auth::{Authorized, Permission};
 use scatter_protocol::attributes::Lifetime;
 use scatter_protocol::ring::Key;
@@ -192,8 +192,15 @@ impl Call<'_> {
             _ => malformed(error.to_string()),
         })?;
         let (owner, deadline) = (self.caller.isolated_session_owner().into(), self.deadline);
+        let purpose = if is_release {
+            Purpose::Release
+        } else if self.kind == RequestKind::Txn || transaction.session().is_some() {
+            Purpose::Transaction
+        } else {
+            Purpose::Put
+        };
         let request = grant.derive(TxnRequest { transaction, owner, idempotency_key: None, deadline });
-        self.host.transact(self.prioritized(request), &self.caller, is_release).await
+        self.host.transact(self.prioritized(request), &self.caller, purpose).await
     }
 }
 

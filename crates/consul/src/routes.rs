@@ -92,6 +92,9 @@ impl Consul {
             call.caller.precheck(Permission::SomeKey)?;
         }
         self.check_scope(call)?;
+        if !method.is_safe() && call.headers.contains_key("idempotency-key") {
+            return Err(malformed("this port takes no `Idempotency-Key`; use `cas` to make a write safe to repeat"));
+        }
         let only = |allowed: &'static str| {
             if method == allowed { Ok(()) } else { Err(Problem::method_not_allowed(method, allowed)) }
         };

@@ -12,12 +12,12 @@ use crate::reply::{self, Answer};
 use crate::routes::{Call, check_default};
 use bytes::Bytes;
 use http::StatusCode;
-use scatter_api::adapter::{RequestKind, audit_session_delete, malformed};
+use scatter_api::adapter::{RequestKind, audit_session_delete, malformed, session_note};
 use scatter_api::{RangeRequest, SessionAction, SessionReply, SessionRequest};
 use scatter_auth::{Authorized, Permission};
 use scatter_protocol::attributes::{Lifetime, OnEnd};
 use scatter_protocol::scan::{Rows, Scan};
-use scatter_protocol::session::{Details, Lookup, MAX_BATCH, MAX_NOTE_BYTES, MAX_TTL, MIN_TTL, SessionId};
+use scatter_protocol::session::{Details, Lookup, MAX_BATCH, MAX_TTL, MIN_TTL, SessionId};
 use scatter_protocol::txn::Action;
 use scatter_protocol::types::Version;
 use scatter_service::http::{RequestBody, SMALL_REQUEST_BYTES};
@@ -112,12 +112,6 @@ impl Description {
         Some(Self { owner: owner.to_vec(), ..Self::parse(&details.note)? })
     }
 
-    /// Returns the note of the session, which is empty if the description is too long.
-    fn note(&self) -> Bytes {
-        let note = json!(Self { owner: Vec::new(), ..self.clone() }).to_string();
-        if note.len() <= MAX_NOTE_BYTES { note.into() } else { Bytes::new() }
-    }
-
     /// A delay of 1 ms counts as none. Clients send it in place of zero, and a marker would last 250 ms longer.
     pub(crate) fn terms(&self) -> Terms {
         let delay_ms = Some(self.lock_delay_ns.div_ceil(1_000_000).min(MAX_LOCK_DELAY_MS)).filter(|ms| *ms > 1);
@@ -157,9 +151,18 @@ impl Call<'_> {
         Ok(grant.derive(SessionRequest { action, owner: owner.into(), deadline: self.deadline }))
     }
 
+    async fn is_of_other_tenant(&self, id: SessionId) -> Result<bool, Problem> {
+        Ok(!self.host.sessions_of_other_tenants(&[id], &self.caller, self.deadline).await?.is_empty())
+    }
+
+    async fn is_own(&self, id: SessionId, description: &Description) -> Result<bool, Problem> {
+        Ok(description.owner == self.owner() && !self.is_of_other_tenant(id).await?)
+    }
+
     /// Runs a native operation. Returns false if the user has no such session.
-    async fn try_session(&self, action: SessionAction) -> Result<bool, Problem> {
-        self.finds_session(self.authorize_session(action)?).await
+    async fn try_session(&self, action: fn(SessionId) -> SessionAction, id: SessionId) -> Result<bool, Problem> {
+        let request = self.authorize_session(action(id))?;
+        Ok(!self.is_of_other_tenant(id).await? && self.finds_session(request).await?)
     }
 
     async fn finds_session(&self, request: Authorized<SessionRequest>) -> Result<bool, Problem> {
@@ -228,7 +231,9 @@ impl Call<'_> {
     /// Reads a description, and rejects that of another user.
     async fn description(&self, id: SessionId) -> Result<Option<Description>, Problem> {
         let description = self.any_description(id).await?;
-        if description.as_ref().is_some_and(|description| description.owner != self.owner()) {
+        if let Some(description) = &description
+            && !self.is_own(id, description).await?
+        {
             return Err(self.caller.forbid("the session belongs to another user").into());
         }
         Ok(description)
@@ -237,7 +242,7 @@ impl Call<'_> {
     /// Returns the description of a session that has not ended. The description alone can outlast the session.
     pub(crate) async fn live_session(&self, id: SessionId) -> Result<Option<Description>, Problem> {
         let Some(description) = self.description(id).await? else { return Ok(None) };
-        Ok(self.try_session(SessionAction::Inspect(id)).await?.then_some(description))
+        Ok(self.try_session(SessionAction::Inspect, id).await?.then_some(description))
     }
 
     pub(crate) async fn create_session(&mut self, body: RequestBody) -> Answer {
@@ -246,7 +251,8 @@ impl Call<'_> {
         let _permit = self.caller.acquire_permit()?;
         let creation: Option<Creation> = if text.is_empty() { None } else { input::json(text)? };
         let (description, ttl) = creation.unwrap_or_default().check(self.owner())?;
-        let details = Details { is_permanent: ttl.is_none(), note: description.note(), ..Details::default() };
+        let note = session_note(&self.caller, Some(json!(Description { owner: Vec::new(), ..description.clone() })));
+        let details = Details { is_permanent: ttl.is_none(), note, ..Details::default() };
         let request = self.authorize_session(SessionAction::Create { ttl: ttl.unwrap_or(MAX_TTL), details })?;
         let SessionReply::Alive { id, .. } = self.host.session(request).await? else {
             return Err(Problem::new(Kind::Internal, "the new session has no ID"));
@@ -255,7 +261,7 @@ impl Call<'_> {
             // The failure may have used up the time.
             self.refresh();
             self.deadline = self.early_deadline();
-            drop(self.try_session(SessionAction::End(id)).await);
+            drop(self.try_session(SessionAction::End, id).await);
             return Err(Problem::new(Kind::Unavailable, format!("cannot store the session: {}", problem.detail)));
         }
         Ok(reply::json(json!({ "ID": layout::uuid(id) }).to_string()))
@@ -265,7 +271,7 @@ impl Call<'_> {
     pub(crate) async fn renew_session(&mut self, id: &str) -> Answer {
         (self.kind, self.is_urgent) = (RequestKind::KeepAlive, true);
         let id = layout::any_session_id(id)?;
-        let is_alive = self.try_session(SessionAction::KeepAlive(id)).await?;
+        let is_alive = self.try_session(SessionAction::KeepAlive, id).await?;
         match self.description(id).await? {
             Some(description) if is_alive => Ok(reply::json(json!([description.render(id)]).to_string())),
             _ => Err(Problem::new(Kind::SessionNotFound, "the session has ended or never existed")),
@@ -275,15 +281,16 @@ impl Call<'_> {
     pub(crate) async fn destroy_session(&mut self, id: &str) -> Answer {
         self.is_urgent = true;
         let (id, _permit) = (layout::session_id(id)?, self.caller.acquire_permit_for(self.is_urgent)?);
-        if self.try_session(SessionAction::End(id)).await? {
+        if self.try_session(SessionAction::End, id).await? {
             return Ok(reply::json("true"));
         }
         // Another user's session looks absent, but is still alive.
         if !self.caller.reaches_all_sessions() {
             self.description(id).await?;
-        } else if let Some(Description { owner, .. }) = Box::pin(self.any_description(id)).await?
-            && owner != self.owner()
+        } else if let Some(description) = Box::pin(self.any_description(id)).await?
+            && !self.is_own(id, &description).await?
         {
+            let owner = description.owner;
             let request = self.authorize_session_of(owner.clone(), SessionAction::End(id))?;
             let audit = audit_session_delete(&self.caller, id, &owner);
             let answer = self.finds_session(request).await.map(|_| reply::json("true"));
@@ -318,8 +325,10 @@ impl Call<'_> {
             return Ok(());
         }
         // Only the owner can bind the copy to the session.
-        let own = self.any_description(id).await?.filter(|description| description.owner == self.owner());
-        let Some(description) = own else { return Ok(()) };
+        let Some(description) = self.any_description(id).await? else { return Ok(()) };
+        if !self.is_own(id, &description).await? {
+            return Ok(());
+        }
         match self.write_copy(id, &description).await {
             Err(problem) if problem.kind == Kind::SessionNotFound => Ok(()),
             result => result,
@@ -353,7 +362,24 @@ impl Call<'_> {
         if node == NODE_NAME {
             self.push_uncopied(&mut body, copied.into_inner().unwrap_or_else(PoisonError::into_inner)).await?;
         }
+        if self.caller.tenant().is_some() && !is_all {
+            body = self.without_other_tenants(body).await?;
+        }
         Ok((body, index))
+    }
+
+    /// Removes the sessions of other tenants from a rendered list. A copy does not show its tenant.
+    async fn without_other_tenants(&self, body: Vec<u8>) -> Result<Vec<u8>, Problem> {
+        let rows = serde_json::from_slice::<Vec<Value>>(&body).unwrap_or_default();
+        let ids = rows.iter().map(|row| layout::session_id(row["ID"].as_str().unwrap_or_default()));
+        let ids = ids.collect::<Result<Vec<_>, _>>()?;
+        let foreign =
+            BTreeSet::from_iter(self.host.sessions_of_other_tenants(&ids, &self.caller, self.deadline).await?);
+        let mut own = Vec::new();
+        for (row, _) in rows.iter().zip(&ids).filter(|(_, id)| !foreign.contains(id)) {
+            reply::push(&mut own, row);
+        }
+        Ok(own)
     }
 
     /// Appends the sessions whose copy could not be written.

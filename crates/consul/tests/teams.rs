@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_api::testing::MemoryBackend;
 use scatter_api::{Api, ApiMetrics, ApiSettings};
 use scatter_auth::{Auth, AuthSettings, Mode, token};
@@ -11,15 +14,19 @@ use scatter_service::{Program, SecurityContext, Shutdown, metrics};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-const FILE: &str = "role.app.own = ['consul/']\nrole.other.own = ['consul/']\nrole.operator.sessions = true\n\
-    prefix.'consul/app/' = { bytes = 4000, audit = true }\n";
+const FILE: &str = "role.app.write = ['*']\nrole.app.read = ['*']\nrole.other.write = ['*']\n\
+    role.other.read = ['*']\nrole.operator.sessions = true\n\
+    prefix.'consul/app/' = { bytes = 4000, audit = true }\n\
+    role.team.own = ['consul/t-{tenant}/']\n\
+    who.teams = { roles = ['team'], jwt = { issuer = 'own' } }\n";
 
 struct Server {
     address: SocketAddr,
     directory: tempfile::TempDir,
+    issuer: Ed25519KeyPair,
 }
 
 impl Server {
@@ -30,8 +37,13 @@ impl Server {
             let line = token::line(&format!("{name:0>43}"), 1 << 36);
             format!("who.{name} = {{ roles = ['{name}'], tokens = ['{line}'] }}\n")
         };
-        std::fs::write(&file, FILE.to_owned() + &["app", "other", "operator"].map(user).concat()).unwrap();
+        let (issuer, keys) = (Ed25519KeyPair::generate().unwrap(), directory.path().join("keys.json"));
+        let public = json!({ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(issuer.public_key()) });
+        std::fs::write(&keys, json!({ "keys": [public] }).to_string()).unwrap();
+        let entry = format!("issuer.own = {{ issuer = 'test', audience = 'scatter', keys = {keys:?} }}\n");
+        std::fs::write(&file, [FILE, &entry, &["app", "other", "operator"].map(user).concat()].concat()).unwrap();
         let auth = Auth::load(&AuthSettings { mode: Mode::On, file, audit_file, ..AuthSettings::default() }).unwrap();
+        auth.fetch_keys().await;
         let http = HttpSettings { listen: "127.0.0.1:0".parse().unwrap(), ..HttpSettings::default() };
         let security = SecurityContext::from_parts(Default::default(), auth);
         let [listener, port] = [bind(&http.listen, "http.listen").await, bind(&http.listen, "consul.listen").await];
@@ -47,14 +59,27 @@ impl Server {
         let api = Arc::new(Api::new(MemoryBackend::new(), &ApiSettings::default(), &http, api_metrics, common));
         consul.open(api.clone());
         tokio::spawn(async move { serve(listener, &http, server_metrics, api, Shutdown::new()).await });
-        Self { address, directory }
+        Self { address, directory, issuer }
+    }
+
+    /// Returns a JWT. All tenants have the same subject.
+    fn token_of(&self, tenant: &str) -> String {
+        let exp = UNIX_EPOCH.elapsed().unwrap().as_secs() + 3600;
+        let claims = json!({ "iss": "test", "aud": "scatter", "sub": "deployer", "exp": exp, "tenant": tenant });
+        let text = [json!({ "alg": "EdDSA" }), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        format!("{text}.{}", URL_SAFE_NO_PAD.encode(self.issuer.sign(text.as_bytes())))
     }
 
     async fn send(&self, user: &str, line: &str, body: &str) -> (u16, String) {
+        self.send_with(user, line, "", body).await
+    }
+
+    /// Each of the `further` headers ends with a line break.
+    async fn send_with(&self, user: &str, line: &str, further: &str, body: &str) -> (u16, String) {
         let (mut stream, mut reply) = (tokio::net::TcpStream::connect(self.address).await.unwrap(), String::new());
         let headers =
             format!("host: t\r\nconnection: close\r\nx-consul-token: {user:0>43}\r\ncontent-length: {}", body.len());
-        stream.write_all(format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        stream.write_all(format!("{line} HTTP/1.1\r\n{further}{headers}\r\n\r\n{body}").as_bytes()).await.unwrap();
         stream.read_to_string(&mut reply).await.unwrap();
         (reply[9..12].parse().unwrap(), reply.split_once("\r\n\r\n").unwrap().1.to_owned())
     }
@@ -83,7 +108,7 @@ async fn eventually<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
 }
 
 #[tokio::test]
-async fn a_full_prefix_refuses_writes_but_not_releases() {
+async fn a_full_prefix_refuses_writes_but_not_small_locks_moves_or_releases() {
     let server = Server::start().await;
     let (id, large) = (server.create_session().await, "x".repeat(5000));
     assert_eq!(server.json("app", &format!("PUT /v1/kv/app/empty?acquire={id}"), "").await, true);
@@ -94,7 +119,10 @@ async fn a_full_prefix_refuses_writes_but_not_releases() {
     assert!(eventually(refused).await.1.starts_with("the prefix consul/app/ has "));
     let txn = r#"[{"KV": {"Verb": "set", "Key": "app/b"}}]"#;
     assert_eq!(server.send("app", "PUT /v1/txn", txn).await.0, 507);
-    assert_eq!(server.send("app", &format!("PUT /v1/kv/app/second?acquire={id}"), "").await.0, 507);
+    assert_eq!(server.send("app", &format!("PUT /v1/kv/app/second?acquire={id}"), &large).await.0, 507);
+    assert_eq!(server.json("app", &format!("PUT /v1/kv/app/second?acquire={id}"), "small").await, true);
+    let moved = r#"[{"KV": {"Verb": "delete", "Key": "app/second"}}, {"KV": {"Verb": "set", "Key": "app/b"}}]"#;
+    server.json("app", "PUT /v1/txn", moved).await;
     server.json("app", &format!("PUT /v1/session/renew/{id}"), "").await;
     assert_eq!(server.json("app", "PUT /v1/kv/elsewhere", "").await, true);
     for (key, most) in [("empty", 4096), ("lock", large.len())] {
@@ -146,4 +174,33 @@ async fn only_an_operator_sees_and_destroys_the_sessions_of_others() {
     let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).filter(|it| it["owner"] == "app");
     let lines = Value::from_iter(lines.map(|it| json!([it["event"], it["status"]])));
     assert_eq!(lines, json!([["session_delete", null], ["session_delete_ended", 200]]));
+}
+
+#[tokio::test]
+async fn tenants_with_one_subject_do_not_share_sessions() {
+    let server = Server::start().await;
+    let [a, b] = ["a", "b"].map(|tenant| server.token_of(tenant));
+    // The long name does not fit into the session's note.
+    for name in ["job".to_owned(), "n".repeat(600)] {
+        let created = server.json(&a, "PUT /v1/session/create", &json!({ "Name": name }).to_string()).await;
+        let id = created["ID"].as_str().unwrap();
+        assert_eq!(server.json(&b, "GET /v1/session/list", "").await, json!([]));
+        assert_eq!(server.json(&a, "GET /v1/session/list", "").await[0]["Name"], name);
+        for (token, tenant, status) in [(&b, "b", 403), (&a, "a", 200)] {
+            let lock = format!("PUT /v1/kv/t-{tenant}/lock?acquire=");
+            for start in ["GET /v1/session/info/", "PUT /v1/session/renew/", &lock, "PUT /v1/session/destroy/"] {
+                assert_eq!(server.send(token, &format!("{start}{id}"), "").await.0, status, "{tenant}: {start}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_with_an_idempotency_key_is_refused() {
+    let server = Server::start().await;
+    for (line, status) in [("PUT /v1/kv/a", 400), ("DELETE /v1/kv/a", 400), ("PUT /v1/txn", 400), ("GET /v1/kv/a", 404)]
+    {
+        let (found, text) = server.send_with("app", line, "idempotency-key: once\r\n", "").await;
+        assert_eq!((found, text.contains("Idempotency-Key")), (status, status == 400), "{line}");
+    }
 }

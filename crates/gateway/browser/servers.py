@@ -29,6 +29,7 @@ bytes = "1GiB"
 
 [prefix."search-cache/"]
 keys = 2
+bytes = 30
 """
 
 

@@ -204,7 +204,7 @@ def test_refusals_are_explained_and_keep_the_edit(page: Page, team: Team, other:
     page.expect("#write-problem", "You lack the permission", "Nothing was saved")
     page.screenshot("keys-forbidden")
 
-    team.issue_token(TEAM.replace("keys = 2", "keys = 20"))
+    team.issue_token(TEAM.replace("keys = 2\nbytes = 30", "keys = 20"))
     page.expect("#login", "Log in again to continue your edit")
     assert not page.find("main").is_displayed()
     page.click("#brand")

@@ -1,6 +1,7 @@
 //! `scatterctl doctor`: diagnoses cluster problems and suggests fixes.
 
 mod advice;
+mod audit;
 mod auth_files;
 mod degraded;
 mod disk_copies;
@@ -62,6 +63,7 @@ const FRAGILE_KIND: &str = "no_fault_tolerance";
 
 /// The kinds of note that change the verdict, though not the exit code.
 const WARNING_KINDS: &[&str] = &[
+    audit::KIND,
     auth_files::KIND,
     degraded::KIND,
     domains::HOST_KIND,
@@ -205,6 +207,7 @@ async fn examine(
     lifetimes::check(&ring, statuses, notes);
     write_floor::check(&ring, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
+    audit::check(&health, findings, notes);
     auth_files::check(&health, &auth_files::of_gateways(connections, &health).await, findings, notes);
     sessions::check(connections, nodes, findings, notes).await;
     teams::check_quotas(remote, notes).await;

@@ -32,6 +32,9 @@ pub struct Health {
     /// The auth file of each server that reports it, including the gateways.
     #[serde(default)]
     pub auth_files: Vec<AuthFile>,
+    /// The servers that have lost audit records since they started, including the gateways.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub audit_losses: Vec<AuditLoss>,
     /// The reachable nodes, sorted by ID.
     pub nodes: Vec<NodeHealth>,
 }
@@ -138,4 +141,19 @@ pub struct AuthFile {
     pub sha256: Option<String>,
     /// The time since the server loaded the file.
     pub age_ms: Option<u64>,
+}
+
+/// The audit records that one server has lost since it started.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AuditLoss {
+    /// The server, as messages name it.
+    pub server: String,
+    /// The number of records that were never written.
+    pub dropped: u64,
+    /// The time since the latest of them was dropped, or null if it is unknown.
+    pub dropped_age_ms: Option<u64>,
+    /// The reason why it was dropped.
+    pub cause: String,
+    /// The number of old records that were removed to make room.
+    pub rotated_out: u64,
 }

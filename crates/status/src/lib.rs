@@ -25,7 +25,7 @@ mod schema;
 
 pub use check::Check;
 pub use findings::{BrokenLink, Campaigns, DiskFinding, Leaderless, Lifetimes, SecurityProblem, ShortTimeouts, Stall};
-pub use health::{AuthFile, Clock, Health, NodeHealth, Waiting};
+pub use health::{AuditLoss, AuthFile, Clock, Health, NodeHealth, Waiting};
 pub use load::{Balancing, Blocked, CopyProgress, Degraded, Hot, HotName, HotSpot, Load, ReplicaLoad};
 pub use node::{Cluster, Disk, LastBackup, Node, RestorePoint, Status};
 pub use policy::{ActionDetail, Decision};

@@ -3,8 +3,8 @@
 pub use crate::metrics::RequestKind;
 pub use crate::request::{decode, malformed};
 pub use crate::scan::{folder_of, skip_folder};
-pub use crate::sessions::audit_session_delete;
-pub use crate::writes::{Effect, WriteAudit};
+pub use crate::sessions::{audit_session_delete, session_note};
+pub use crate::writes::{Effect, Purpose, WriteAudit};
 
 use super::Api;
 use crate::backend::{
@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use scatter_auth::{Authorized, Caller, Permission};
 use scatter_protocol::range::Snapshot;
+use scatter_protocol::session::SessionId;
 use scatter_protocol::txn::TxnResult;
 use scatter_protocol::types::Version;
 use scatter_service::http::Budget;
@@ -65,16 +66,22 @@ pub trait Host: Send + Sync {
         is_wanted: Wanted<'a>,
         until: Instant,
     ) -> Reply<'a, ReadReply>;
-    /// See [`Backend::transact`]. Storage quotas apply unless the transaction only releases locks and deletes keys. The
-    /// adapter must audit its writes with [`WriteAudit`].
+    /// See [`Backend::transact`]. Storage quotas apply. The adapter must audit its writes with [`WriteAudit`].
     fn transact<'a>(
         &'a self,
         request: Authorized<TxnRequest>,
         caller: &'a Caller,
-        is_release: bool,
+        purpose: Purpose,
     ) -> Reply<'a, TxnResult>;
     /// See [`Backend::session`].
     fn session(&self, request: Authorized<SessionRequest>) -> Reply<'_, SessionReply>;
+    /// Returns those of `ids` that belong to another tenant. The adapter must treat them as another user's sessions.
+    fn sessions_of_other_tenants<'a>(
+        &'a self,
+        ids: &'a [SessionId],
+        caller: &'a Caller,
+        deadline: Instant,
+    ) -> Reply<'a, Vec<SessionId>>;
     /// See [`Backend::scan`].
     fn scan<'a>(&'a self, request: Authorized<ScanRequest>, caller: &'a Caller) -> Reply<'a, ScanReply>;
     /// See [`Backend::snapshot`].
@@ -135,12 +142,10 @@ impl<B: Backend> Host for Api<B> {
         &'a self,
         request: Authorized<TxnRequest>,
         caller: &'a Caller,
-        is_release: bool,
+        purpose: Purpose,
     ) -> Reply<'a, TxnResult> {
         Box::pin(async move {
-            if !is_release {
-                self.writes.admit_transaction(caller, &request).await?;
-            }
+            let _turns = self.writes.admit_transaction(caller, &request, purpose).await?;
             boxed(request.transaction.is_read_only(), self.backend.transact(request)).await
         })
     }
@@ -154,6 +159,15 @@ impl<B: Backend> Host for Api<B> {
                 | SessionAction::ListAll { .. }
         );
         boxed(is_read, self.backend.session(request))
+    }
+
+    fn sessions_of_other_tenants<'a>(
+        &'a self,
+        ids: &'a [SessionId],
+        caller: &'a Caller,
+        deadline: Instant,
+    ) -> Reply<'a, Vec<SessionId>> {
+        boxed(true, self.sessions.of_other_tenants(caller, ids, deadline))
     }
 
     fn scan<'a>(&'a self, request: Authorized<ScanRequest>, caller: &'a Caller) -> Reply<'a, ScanReply> {

@@ -73,6 +73,7 @@ pub(super) fn schemas() -> [(&'static str, Value); 2] {
             },
             "name": text("With the permission `sessions`: the name of a session from the Consul port."),
             "consul": boolean("With the permission `sessions`: present and true if the Consul port created it."),
+            "tenant": { "type": "string", "description": "With the permission `sessions`: the tenant of its JWT." },
             "permanent": boolean("With the permission `sessions`: present and true if the session never expires."),
         },
     });

@@ -1,6 +1,7 @@
 //! The sessions of all users, for a user with the permission `sessions`.
 
 use super::describe;
+use super::tenants::{Sessions, tenant_of, unexpected};
 use crate::backend::{Backend, Failure, Reason, SessionAction, SessionReply, SessionRequest};
 use crate::reply::{self, Access};
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use std::time::Instant;
 
 /// Sends the requests of one operator.
 pub(super) struct Operator<'a, B> {
-    pub(super) backend: &'a B,
+    pub(super) sessions: &'a Sessions<B>,
     pub(super) caller: &'a Caller,
     pub(super) grant: Authorized<Permission<'static>>,
     pub(super) deadline: Instant,
@@ -66,7 +67,11 @@ impl<B: Backend> Operator<'_, B> {
 
     /// Runs `action` if the session is the operator's own, or else finds its owner.
     async fn ask_as_self(&self, action: SessionAction, id: SessionId) -> Result<Found, Failure> {
-        match self.ask(action, self.caller.session_owner().into()).await {
+        let reply = match self.sessions.check_tenant(self.caller, id, self.deadline).await {
+            Ok(()) => self.ask(action, self.caller.session_owner().into()).await,
+            Err(failure) => Err(failure),
+        };
+        match reply {
             Err(absent) if absent.reason == Reason::SessionNotFound && self.caller.reaches_all_sessions() => {
                 self.owner_of(id).await?.map(Found::Foreign).ok_or(absent)
             }
@@ -97,6 +102,9 @@ impl<B: Backend> Operator<'_, B> {
                 if let Some(name) = note["name"].as_str().filter(|name| !name.is_empty()) {
                     row["name"] = name.into();
                 }
+                if let Some(tenant) = tenant_of(&note) {
+                    row["tenant"] = tenant.into();
+                }
                 if note.is_object() {
                     row["consul"] = true.into();
                 }
@@ -118,7 +126,7 @@ impl<B: Backend> Operator<'_, B> {
 
     async fn ask(&self, action: SessionAction, owner: Bytes) -> Result<SessionReply, Failure> {
         let request = self.grant.derive(SessionRequest { action, owner, deadline: self.deadline });
-        Box::pin(self.backend.session(request)).await
+        Box::pin(self.sessions.backend.session(request)).await
     }
 }
 
@@ -136,8 +144,4 @@ fn user_name(owner: &[u8]) -> Option<String> {
         [0xff, hash @ ..] => Some(hash.iter().fold("sha256:".to_owned(), |text, byte| format!("{text}{byte:02x}"))),
         name => Some(String::from_utf8_lossy(name).into_owned()),
     }
-}
-
-fn unexpected() -> Failure {
-    Failure::rejected(Reason::Internal, "a request about sessions got an unexpected reply")
 }

@@ -1,5 +1,5 @@
 //! The watches and sessions of [`MemoryBackend`]. Watches replay the events that a test publishes. Sessions do not
-//! expire, and have no details.
+//! expire, and have details only if they have a note.
 
 use super::{MemoryBackend, State};
 use crate::backend::{Failure, Reason, SessionAction, SessionReply, SessionRequest, WatchEvents};
@@ -45,11 +45,12 @@ impl State {
         let SessionRequest { action, owner, deadline: _ } = request;
         let is_all = matches!(action, SessionAction::ListAll { .. });
         Ok(match action {
-            SessionAction::Create { ttl, details: _ } => {
+            SessionAction::Create { ttl, details } => {
                 let (text, ttl_ms) = (format!("{0:016x}{0:016x}", self.next().0), ttl.as_millis() as u32);
                 let id: SessionId = text.parse().expect("32 hexadecimal digits");
                 let session = SessionInfo { id, owner, ttl_ms, remaining_ms: ttl_ms, bindings: 0 };
                 self.sessions.insert(id.key().position(), session);
+                self.details.extend((!details.note.is_empty()).then_some((id, details)));
                 SessionReply::Alive { id, ttl }
             }
             SessionAction::KeepAlive(id) => {
@@ -67,7 +68,13 @@ impl State {
                 let is_writable = |key: &Bytes| writable.iter().any(|(start, end)| (start..end).contains(&key));
                 SessionReply::Checked(bound.all(|(key, _)| is_writable(key.bytes())))
             }
-            SessionAction::LookUp(ids) => SessionReply::LookedUp(vec![Lookup::Unknown; ids.len()]),
+            SessionAction::LookUp(ids) => {
+                let find = |id: &SessionId| {
+                    let owner = self.sessions.get(&id.key().position())?.owner.clone();
+                    Some(Lookup::Found { owner, details: self.details.get(id)?.clone() })
+                };
+                SessionReply::LookedUp(ids.iter().map(|id| find(id).unwrap_or(Lookup::Unknown)).collect())
+            }
             SessionAction::List { from, limit } | SessionAction::ListAll { from, limit } => {
                 let all = self.sessions.range(from.unwrap_or_else(Position::first)..);
                 let mut own = all.filter(|(_, session)| is_all || session.owner == owner);

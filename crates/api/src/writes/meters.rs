@@ -1,10 +1,11 @@
 //! Measures the prefixes with a quota in the background. A write only reads the latest result.
 //!
-//! A prefix has a meter and a task while it is being written or is above its quota. A prefix without a meter counts as
-//! below its quota.
+//! A prefix has a meter and a task while it is being written or is above its quota. Its first write starts them, and is
+//! refused if there is no room for another meter.
 
-use super::names::{Names, Origin};
-use crate::backend::{Backend, Usage, UsageRequest};
+use super::names::{self, Names, Origin};
+use super::reserve::Reserve;
+use crate::backend::{Backend, Failure, Usage, UsageRequest};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use scatter_auth::{Authorized, Caller, Quota};
@@ -16,10 +17,10 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, Semaphore};
 use tokio::time::Instant;
 
-/// The maximum number of meters. A further prefix is measured by its first write after another meter has ended.
+/// The maximum number of meters. The writes of further prefixes are refused until a meter has ended.
 const MAX_METERS: usize = 16_384;
 
 /// The maximum number of measurements in flight. Prefixes whose last measurement failed have a limit of their own, so
@@ -28,6 +29,10 @@ const MAX_MEASUREMENTS: usize = 128;
 const MAX_RETRIES: usize = 32;
 
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time for which measurements may fail before a prefix can take only the room that it was last known to have. It
+/// outlasts an election or a recount.
+const FAILURE_GRACE: Duration = Duration::from_secs(30);
 
 /// The pause between the measurements of an empty prefix. It shrinks with the room, down to [`FULL_PAUSE`].
 const EMPTY_PAUSE: Duration = Duration::from_millis(1500);
@@ -55,10 +60,10 @@ const IDLE_PAUSE: Duration = Duration::from_secs(4);
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
 /// A number of keys and their size.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub(super) struct Amount {
-    keys: u64,
-    bytes: u64,
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
 }
 
 impl Amount {
@@ -67,33 +72,87 @@ impl Amount {
         Self { keys: 1, bytes: (key.bytes().len() + value_bytes) as u64 }
     }
 
-    const fn plus(self, other: Self) -> Self {
+    pub(super) const fn plus(self, other: Self) -> Self {
         Self { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
+    }
+
+    /// Subtracts down to zero.
+    pub(super) const fn minus(self, other: Self) -> Self {
+        Self { keys: self.keys.saturating_sub(other.keys), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+
+    /// Keeps only the quantities that `quota` limits.
+    pub(super) fn limited_by(self, quota: Quota) -> Self {
+        Self { keys: quota.keys.map_or(0, |_| self.keys), bytes: quota.bytes.map_or(0, |_| self.bytes) }
     }
 }
 
-/// A prefix whose latest measurement has reached its quota.
+/// A prefix that must not grow.
 pub(super) struct Excess {
-    prefix: String,
-    usage: Amount,
+    pub(super) prefix: String,
     quota: Quota,
+    cause: Cause,
+    meter: Option<Arc<Meter>>,
+}
+
+enum Cause {
+    /// The latest measurement has reached the quota.
+    Full(Amount),
+    /// Measurements fail for this reason, and the writes since the last one may have reached the quota.
+    Unmeasurable(String),
+    /// The server measures too many other prefixes.
+    TooManyPrefixes,
 }
 
 impl Excess {
+    /// Returns the limits that the prefix has or may have reached.
+    pub(super) fn reached(&self) -> Quota {
+        let (Cause::Full(usage), Quota { keys, bytes }) = (&self.cause, self.quota) else { return self.quota };
+        Quota { keys: keys.filter(|limit| usage.keys >= *limit), bytes: bytes.filter(|limit| usage.bytes >= *limit) }
+    }
+
+    /// See [`Reserve::lend`]. Only a measured prefix has a reserve.
+    pub(super) fn lend(&self, growth: Amount, lock: Option<&Key>) -> bool {
+        let (Cause::Full(usage), Some(meter)) = (&self.cause, &self.meter) else { return false };
+        meter.state.lock().reserve.lend(self.quota, *usage, growth, lock)
+    }
+
+    /// Waits until no other transaction of this server relies on the sizes of the prefix's keys.
+    pub(super) async fn turn(&self) -> Option<OwnedMutexGuard<()>> {
+        Some(self.meter.as_ref()?.turn.clone().lock_owned().await)
+    }
+
     /// Counts the refusal of a write, and returns its error.
     pub(super) fn refuse(&self, caller: &Caller) -> Problem {
-        let Self { prefix, usage, quota } = self;
+        let Self { prefix, quota, cause, .. } = self;
         caller.count_storage_refusal(prefix);
-        let (used, limit, unit) = match quota.keys.filter(|limit| usage.keys >= *limit) {
-            Some(limit) => (usage.keys, limit, "keys"),
-            None => (usage.bytes, quota.bytes.unwrap_or_default(), "bytes"),
+        let unenforceable = |kind, why: &str, wait| {
+            let detail = format!("the storage quota of {prefix} cannot be enforced, because {why}");
+            Problem::new(kind, detail).with_retry_after(Some(wait))
         };
-        let detail = format!(
-            "the prefix {prefix} has {used} {unit}, and its storage quota is {limit}; delete keys, or raise `{unit}` \
-             in the auth file"
-        );
-        let members = json!({ "prefix": prefix, "usage": usage, "limit": quota });
-        Problem::new(Kind::StorageQuota, detail).with_outcome(WriteOutcome::NotApplied).with_members(members)
+        let problem = match cause {
+            Cause::Full(usage) => {
+                let (used, limit, unit) = match self.reached().keys {
+                    Some(limit) => (usage.keys, limit, "keys"),
+                    None => (usage.bytes, quota.bytes.unwrap_or_default(), "bytes"),
+                };
+                let detail = format!(
+                    "the prefix {prefix} has {used} {unit}, and its storage quota is {limit}; delete keys, or raise \
+                     `{unit}` in the auth file"
+                );
+                let members = json!({ "prefix": prefix, "usage": usage, "limit": quota });
+                Problem::new(Kind::StorageQuota, detail).with_members(members)
+            }
+            Cause::Unmeasurable(why) => {
+                unenforceable(Kind::Unavailable, &format!("the prefix cannot be measured: {why}"), MEASUREMENT_TIMEOUT)
+            }
+            Cause::TooManyPrefixes => {
+                let why = "this server measures too many other prefixes; write to fewer names, or move the quota to \
+                           their common prefix";
+                unenforceable(Kind::Quota, why, names::SWEEP_INTERVAL)
+            }
+        };
+        problem.with_outcome(WriteOutcome::NotApplied)
     }
 }
 
@@ -102,6 +161,7 @@ struct Meter {
     state: Mutex<State>,
     /// Notified when a write has shortened the pause.
     hurry: Notify,
+    turn: Arc<AsyncMutex<()>>,
 }
 
 #[derive(Default)]
@@ -118,6 +178,9 @@ struct State {
     earlier: Amount,
     /// The pause that the task is waiting out.
     pause: Duration,
+    /// The time since which all measurements have failed, and the latest error.
+    failure: Option<(Instant, String)>,
+    reserve: Reserve,
 }
 
 impl State {
@@ -144,12 +207,25 @@ impl State {
         if is_accepted {
             self.usage = Some(Amount { keys, bytes });
             self.unmeasured = self.written.unwrap_or_default().plus(self.earlier);
+            match self.excess() {
+                Some(usage) => self.reserve.measured(usage),
+                None => self.reserve = Reserve::default(),
+            }
         }
         is_accepted
     }
 
     fn excess(&self) -> Option<Amount> {
         self.usage.filter(|usage| self.quota.is_exceeded(usage.keys, usage.bytes))
+    }
+
+    /// Returns the reason why the next write must not enlarge the prefix.
+    fn refusal(&self) -> Option<Cause> {
+        self.excess().map(Cause::Full).or_else(|| {
+            let (_, why) = self.failure.as_ref().filter(|(since, _)| since.elapsed() >= FAILURE_GRACE)?;
+            let most = self.usage.unwrap_or_default().plus(self.unmeasured);
+            self.quota.is_exceeded(most.keys, most.bytes).then(|| Cause::Unmeasurable(why.clone()))
+        })
     }
 
     /// Returns the pause for a prefix that is being written.
@@ -172,18 +248,19 @@ impl State {
 }
 
 impl Meter {
-    /// Records a write. Returns the usage if it has reached `quota`.
-    fn record(&self, quota: Quota, amount: Amount) -> Option<Amount> {
+    /// Records a write. Returns the meter and the reason if the prefix must not grow.
+    fn record(self: &Arc<Self>, quota: Quota, amount: Amount) -> Option<(Cause, Option<Arc<Self>>)> {
         let mut state = self.state.lock();
+        state.quota = quota;
+        let refusal = state.refusal();
         state.written = Some(state.written.unwrap_or_default().plus(amount));
         state.unmeasured = state.unmeasured.plus(amount);
-        state.quota = quota;
         let pause = state.active_pause();
         if pause < state.pause {
             state.pause = pause;
             self.hurry.notify_one();
         }
-        state.excess()
+        refusal.map(|cause| (cause, Some(self.clone())))
     }
 
     /// Waits until the next measurement is due.
@@ -223,26 +300,23 @@ impl<B: Backend> Meters<B> {
         Self(Arc::new(Shared { backend, meters, names, measurements, retries, results }))
     }
 
-    /// Records that `request` is about to write `key`. Returns the first prefix of the key that exceeds its quota.
-    pub(super) fn record<T>(
-        &self,
-        caller: &Caller,
-        request: &Authorized<T>,
-        key: &Key,
-        amount: Amount,
-    ) -> Option<Box<Excess>> {
+    /// Records that `request` is about to write `key`. Returns the prefixes of the key that must not grow.
+    pub(super) fn record<T>(&self, caller: &Caller, request: &Authorized<T>, key: &Key, amount: Amount) -> Vec<Excess> {
+        let mut all = Vec::new();
         if caller.prefixes().is_empty() {
-            return None;
+            return all;
         }
-        let mut first = None;
         for (prefix, rule) in caller.prefixes().covering(key.bytes()).filter(|(_, rule)| rule.quota.is_set()) {
             let known = self.0.meters.read().get(prefix).map(|meter| meter.record(rule.quota, amount));
             let excess = known.unwrap_or_else(|| self.start(caller, prefix, rule.quota, amount, request.derive(())));
-            if let Some(usage) = excess.filter(|_| first.is_none()) {
-                first = Some(Box::new(Excess { prefix: prefix.to_owned(), usage, quota: rule.quota }));
-            }
+            all.extend(excess.map(|(cause, meter)| Excess {
+                prefix: prefix.to_owned(),
+                quota: rule.quota,
+                cause,
+                meter,
+            }));
         }
-        first
+        all
     }
 
     /// Like [`Meter::record`], for a prefix that had no meter.
@@ -253,26 +327,26 @@ impl<B: Backend> Meters<B> {
         quota: Quota,
         amount: Amount,
         grant: Authorized<()>,
-    ) -> Option<Amount> {
+    ) -> Option<(Cause, Option<Arc<Meter>>)> {
         if let Some(template) = caller.prefixes().template_of(prefix) {
             let (team, address) = caller.team();
             let origin = Origin { template: template.to_string(), team: team.to_owned(), address };
             if !self.0.names.lock().admit(prefix, origin, Instant::now()) {
-                self.0.results.increment(false.into());
-                return None;
+                return Some((Cause::TooManyPrefixes, None));
             }
         }
         let mut meters = self.0.meters.write();
         if let Some(meter) = meters.get(prefix) {
             return meter.record(quota, amount);
         }
-        if meters.len() < MAX_METERS {
-            let meter = Arc::new(Meter::default());
-            meter.record(quota, amount);
-            meters.insert(prefix.to_owned(), meter.clone());
-            // The measurements must not wait behind the writes that they limit.
-            tokio::spawn(self.clone().run(prefix.to_owned(), meter, grant.in_job(false).in_second_flow()));
+        if meters.len() >= MAX_METERS {
+            return Some((Cause::TooManyPrefixes, None));
         }
+        let meter = Arc::new(Meter::default());
+        meter.record(quota, amount);
+        meters.insert(prefix.to_owned(), meter.clone());
+        // The measurements must not wait behind the writes that they limit.
+        tokio::spawn(self.clone().run(prefix.to_owned(), meter, grant.in_job(false).in_second_flow()));
         None
     }
 
@@ -286,10 +360,17 @@ impl<B: Backend> Meters<B> {
             let idle = last_write.elapsed();
             let usage = self.measure(&prefix, &grant).await;
             drop(permit);
-            has_failed = usage.is_none();
+            has_failed = usage.is_err();
             let may_be_exceeded = {
                 let mut state = meter.state.lock();
-                let is_doubted = usage.is_some_and(|usage| !state.accept(usage));
+                let since = state.failure.take().map_or_else(Instant::now, |(since, _)| since);
+                let is_doubted = match usage {
+                    Ok(usage) => !state.accept(usage),
+                    Err(failure) => {
+                        state.failure = Some((since, failure.detail.to_string()));
+                        true
+                    }
+                };
                 is_doubted || state.excess().is_some()
             };
             if idle >= if may_be_exceeded { FORGET_AFTER } else { LINGER } {
@@ -304,13 +385,13 @@ impl<B: Backend> Meters<B> {
         }
     }
 
-    async fn measure(&self, prefix: &str, grant: &Authorized<()>) -> Option<Usage> {
+    async fn measure(&self, prefix: &str, grant: &Authorized<()>) -> Result<Usage, Failure> {
         self.0.names.lock().renew(prefix, Instant::now());
         let deadline = (Instant::now() + MEASUREMENT_TIMEOUT).into();
         let request = UsageRequest { prefix: Bytes::copy_from_slice(prefix.as_bytes()), is_for_quota: true, deadline };
         let usage = self.0.backend.usage(grant.derive(request)).await;
         let usage = usage.inspect_err(|failure| tracing::debug!(prefix, "cannot measure a prefix: {}", failure.detail));
         self.0.results.increment(usage.is_ok().into());
-        usage.ok()
+        usage
     }
 }

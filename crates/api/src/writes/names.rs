@@ -2,6 +2,7 @@
 //!
 //! Writers choose these names. A node keeps at most 16,384 tallies for quotas, each for 30 minutes after its last
 //! measurement. Without a limit, one writer could therefore keep the nodes from measuring the prefixes of all others.
+//! The writes to a name that is not admitted are refused.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -20,7 +21,8 @@ const MAX_WRITER_NAMES: usize = 1024;
 /// The time after its last measurement for which the nodes can keep the tally of a name.
 const LIFETIME: Duration = Duration::from_secs(31 * 60);
 
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// The shortest time between two searches for names that have outlived [`LIFETIME`].
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The template of a name, and the team that has written it first.
 #[derive(Clone, PartialEq, Eq, Hash)]

@@ -22,7 +22,7 @@ export async function showUsage(element, prefix, signal) {
       make("p", {}, `${exact ? "" : "About "}${plural(keys, "key")} · ${size(bytes)}`),
       limit.keys !== null && meter(keys, limit.keys, `${count(keys)} of ${plural(limit.keys, "key")}`),
       limit.bytes !== null && meter(bytes, limit.bytes, `${size(bytes)} of ${size(limit.bytes)}`),
-      exceeded && make("p", { class: "full" }, "The quota is reached, so writes are refused. Deletes still work."),
+      exceeded && make("p", { class: "full" }, "The quota is reached, so the prefix cannot grow. Deletes still work."),
     );
   } catch (error) {
     if (!signal.aborted) update(element, make("p", { title: reasonOf(error) }, "The usage is unavailable."));

@@ -254,6 +254,18 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl auth check FILE",
     ),
     (
+        "audit_lost",
+        "The requests were served, but their records cannot be recovered.",
+        "Give the audit file or the log more space or a faster disk, or limit the team's rate. See the teams' rates:",
+        "scatterctl usage --all",
+    ),
+    (
+        "audit_rotated",
+        "The audit files are full, so the busiest teams keep only their newest records.",
+        "To keep all records, collect `auth.audit_file` with a log shipper. See the teams' rates:",
+        "scatterctl usage --all",
+    ),
+    (
         "auth_files_differ",
         "A revoked token still works at a server with an old file, and the quotas there may differ.",
         "Give all servers the same file. They load it within ten seconds, or two minutes on Kubernetes. See its hash:",
@@ -285,7 +297,7 @@ const ALL: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "quota_exceeded",
-        "Writes to the prefix are refused with 507. Its reads and deletes, and all other prefixes, are not affected.",
+        "Writes that enlarge the prefix get 507. Its reads and deletes, and all other prefixes, are not affected.",
         "Ask the team to delete keys, or raise `bytes` or `keys` of its `[prefix]` entry. See all quotas:",
         "scatterctl usage --all",
     ),

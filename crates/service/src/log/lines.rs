@@ -83,6 +83,11 @@ impl LogQueue {
         self.dropped.load(Ordering::Relaxed)
     }
 
+    /// Returns the used and the total bytes of the queue.
+    pub(super) fn backlog(&self) -> (usize, usize) {
+        (self.queue.lock().bytes, MAX_QUEUED_BYTES)
+    }
+
     pub(super) fn dropped_audit(&self) -> u64 {
         self.dropped_audit.load(Ordering::Relaxed)
     }

@@ -28,6 +28,7 @@ pub fn start(settings: &LogSettings) {
     // Initialization fails if a test or an earlier call has already installed a subscriber.
     if started.is_ok() {
         panics::install_hook(format);
+        Audit::watch_log(|| LOG.backlog());
     }
 }
 

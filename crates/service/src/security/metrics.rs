@@ -104,7 +104,7 @@ fn readings() -> Vec<SampledMetric<SecurityContext>> {
         SampledMetric::counter(
             "scatter_audit_lost_total",
             "Audit lines that could not be written.",
-            |guard: &SecurityContext| (guard.auth().audit().dropped() + crate::log::dropped_audit_lines()) as f64,
+            |guard: &SecurityContext| guard.audit_losses().dropped as f64,
         ),
     ]
 }

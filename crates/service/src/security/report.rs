@@ -1,10 +1,11 @@
 //! The facts that only one server knows, and that the admin server collects from all of them.
 
 use super::SecurityContext;
+use scatter_auth::AuditLosses;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A server's auth file and its counts of HTTP requests.
+/// A server's auth file, its counts of HTTP requests and its lost audit records.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerReport {
@@ -16,6 +17,8 @@ pub struct ServerReport {
     pub auth_file: Option<String>,
     /// The time since the server loaded that file, in milliseconds.
     pub auth_file_age_ms: u64,
+    /// The audit records that the server has lost.
+    pub audit: AuditLosses,
     /// The counts since the server started, by team.
     pub teams: BTreeMap<String, TeamCounts>,
 }
@@ -44,7 +47,17 @@ impl SecurityContext {
         let at_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
         let (auth_file, since) = self.auth().file().unzip();
         let auth_file_age_ms = since.map_or(0, |seconds| at_ms.saturating_sub(seconds.saturating_mul(1000)));
-        ServerReport { server, at_ms, auth_file, auth_file_age_ms, teams }
+        ServerReport { server, at_ms, auth_file, auth_file_age_ms, audit: self.audit_losses(), teams }
+    }
+
+    /// Returns the losses of the audit log, including the records that the program's log has dropped.
+    pub(super) fn audit_losses(&self) -> AuditLosses {
+        let (mut losses, in_log) = (self.auth().audit().losses(), crate::log::dropped_audit_lines());
+        if losses.dropped == 0 && in_log > 0 {
+            "the program's log cannot be written fast enough".clone_into(&mut losses.cause);
+        }
+        losses.dropped += in_log;
+        losses
     }
 }
 

@@ -213,4 +213,9 @@ fn requests_succeed_when_audit_disk_is_full() {
     put_with_retries(data, "a", b"1");
     // Two audit events are lost: the loading of the security files and the rejected request.
     wait::until_true("the lost audit events are counted", || http::metric(data, "scatter_audit_lost_total") == Some(2));
+    wait::until_true("the log names the loss", || gateway(&mut cluster).output().contains("audit records are lost"));
+    let admin = cluster.admin.as_ref().expect("an admin server").http;
+    wait::until_true("the admin server knows the loss", || {
+        http::get(admin, "/v1/health").is_ok_and(|reply| reply.json()["audit_losses"][0]["dropped"] == 2)
+    });
 }

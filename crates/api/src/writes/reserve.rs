@@ -1,0 +1,50 @@
+//! The room that one server lends to a full prefix, for locks and for transactions that replace keys by others.
+
+use super::meters::Amount;
+use scatter_auth::Quota;
+use scatter_protocol::ring::Key;
+use std::collections::HashMap;
+
+/// The growth at which a server lends no more.
+const RESERVE: Amount = Amount { keys: 100, bytes: 512 << 10 };
+
+/// The state of a reserve. It starts afresh once its prefix is below the quota.
+#[derive(Default)]
+pub(super) struct Reserve {
+    /// The usage that the loans cannot explain. It rises while other servers have yet to notice that the prefix is full.
+    baseline: Amount,
+    /// The sum of all loans, whether or not their keys still exist.
+    lent: Amount,
+    /// The growth of each lock since the latest measurement.
+    recent: HashMap<Key, Amount>,
+}
+
+impl Reserve {
+    /// Takes a measurement of the full prefix.
+    pub(super) fn measured(&mut self, usage: Amount) {
+        let unexplained = usage.minus(self.lent);
+        self.baseline.keys = self.baseline.keys.max(unexplained.keys);
+        self.baseline.bytes = self.baseline.bytes.max(unexplained.bytes);
+        self.recent.clear();
+    }
+
+    /// Returns false if the reserve is used up. `usage` is the latest measurement.
+    ///
+    /// `growth` is the most that the write can add. `lock` is the key of a lock, or `None` if no growth is expected.
+    pub(super) fn lend(&mut self, quota: Quota, usage: Amount, growth: Amount, lock: Option<&Key>) -> bool {
+        if self.lent == Amount::default() {
+            // A lowered quota makes a prefix full without a measurement.
+            self.measured(usage);
+        }
+        let known = lock.and_then(|key| self.recent.get(key)).copied().unwrap_or_default();
+        let others = self.recent.values().fold(Amount::default(), |sum, it| sum.plus(*it)).minus(known);
+        let used = usage.minus(self.baseline).limited_by(quota).plus(others);
+        if used.keys >= RESERVE.keys || used.bytes >= RESERVE.bytes {
+            return false;
+        }
+        let further = growth.minus(known);
+        self.lent = self.lent.plus(further);
+        self.recent.extend(lock.map(|key| (key.clone(), known.plus(further))));
+        true
+    }
+}
