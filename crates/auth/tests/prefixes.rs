@@ -64,10 +64,10 @@ fn ordinary_roles_can_exist_beside_a_template() {
 
 #[test]
 fn documented_entries_are_valid() {
-    let blocks = include_str!("../../../docs/reference/auth.md").split("```toml\n").skip(1);
+    let blocks = include_str!("../../../docs/reference/teams.md").split("```toml\n").skip(1);
     let blocks = blocks.filter_map(|block| block.split("```").next()).filter(|block| block.contains("[prefix."));
     let policies = Vec::from_iter(blocks.map(|text| Policy::read(None, file(text).path()).unwrap()));
-    assert_eq!(policies.len(), 3);
+    assert_eq!(policies.len(), 2);
 }
 
 #[test]
