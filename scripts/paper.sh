@@ -14,8 +14,8 @@ cd "$(dirname "$0")/.."
 say() { echo "paper.sh: $*" >&2; }
 fail() { say "$*"; exit 2; }
 
-# `elections` is almost idle and runs beside `placement`. `loss` uses the repair times that `churn` has measured.
-all=(elections placement churn loss churn-data rounds zone-reads operations scaling balance primaries)
+# `loss` uses the repair times that `churn` has measured.
+all=(placement churn loss churn-data rounds zone-reads operations scaling balance primaries)
 command="make paper${*:+ ARGS=\"$*\"}"
 parts=("${all[@]}") options=() profile=release publish=--publish
 while (($#)); do
@@ -98,10 +98,7 @@ run() {
 
 if selected churn; then rm -f "$out/repair-times.txt"; fi
 failed=()
-if selected elections; then run elections & fi
-if selected placement; then run placement || failed+=(placement); fi
-if selected elections; then wait $! || failed+=(elections); fi
-for part in "${all[@]:2}"; do
+for part in "${all[@]}"; do
     if selected "$part"; then run "$part" || failed+=("$part"); fi
 done
 if ((${#failed[@]})); then

@@ -3,8 +3,9 @@
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::Command;
 use crate::cut::CutCommand;
+use crate::history::MarkEntry;
 use crate::txn::{Part, TxnCommand};
-use crate::types::Version;
+use crate::types::{FeatureLevel, Version};
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
 
@@ -14,8 +15,7 @@ pub const MAX_ENTRY_BYTES: usize = 16 << 20;
 /// The type of an entry's body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryKind {
-    /// An empty entry. For example, a new leader proposes one to mark the start of its leadership (its barrier). A
-    /// leader also proposes one to advance log time.
+    /// An empty entry. A leader proposes one to advance log time, and as its barrier if the group has no marks.
     Noop,
     /// Client commands, each a byte string (a [`Command`], [`TxnCommand`] or [`CutCommand`]), applied in order.
     Commands,
@@ -23,7 +23,7 @@ pub enum EntryKind {
     Configuration,
     /// Deletes expired keys and idempotency records (a list of [`crate::group::Expiry`]).
     Expire,
-    /// Raises the group's [`crate::types::FeatureLevel`].
+    /// Raises the group's [`FeatureLevel`].
     FeatureLevel,
     /// Updates the group's records of its neighbouring groups on the ring (a list of [`crate::group::Link`]).
     Links,
@@ -45,6 +45,8 @@ pub enum EntryKind {
     Correct,
     /// Replaces a group that has lost its majority with a new group ([`crate::ops::Recover`]).
     Recover,
+    /// A leader's first entry, its barrier ([`MarkEntry`]). Needs [`FeatureLevel::HISTORY`].
+    Mark,
 }
 
 codec_enum!(EntryKind {
@@ -62,6 +64,7 @@ codec_enum!(EntryKind {
     11 => Settle,
     12 => Correct,
     13 => Recover,
+    14 => Mark,
 });
 
 impl EntryKind {
@@ -89,6 +92,7 @@ impl EntryKind {
         match self {
             Self::Split | Self::TransferPrepare | Self::TransferDecide | Self::TransferResolve | Self::Recover => true,
             Self::Noop
+            | Self::Mark
             | Self::Commands
             | Self::Configuration
             | Self::Expire
@@ -204,6 +208,23 @@ impl Entry {
         is_cut.then(|| CutCommand::from_all(self.body.slice(8..)).ok()).flatten().filter(CutCommand::is_well_formed)
     }
 
+    /// Returns the body of a mark.
+    #[must_use]
+    pub fn mark(&self) -> Option<MarkEntry> {
+        (self.kind == EntryKind::Mark).then(|| MarkEntry::from_all(self.body.clone()).ok()).flatten()
+    }
+
+    /// Returns a feature level that the group has after this entry. It is zero if the entry proves none.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        if self.kind == EntryKind::FeatureLevel {
+            FeatureLevel::from_all(self.body.clone()).unwrap_or_default()
+        } else if self.kind == EntryKind::Mark {
+            FeatureLevel::HISTORY
+        } else {
+            FeatureLevel(0)
+        }
+    }
+
     /// Returns true if applying the entry can add a key or record with a TTL.
     #[must_use]
     pub fn may_set_deadline(&self) -> bool {
@@ -219,6 +240,7 @@ impl Entry {
             EntryKind::Commands => Vec::from_all(self.body.clone()).is_ok_and(|all| all.into_iter().any(sets)),
             EntryKind::TransferDecide => true,
             EntryKind::Noop
+            | EntryKind::Mark
             | EntryKind::Configuration
             | EntryKind::Expire
             | EntryKind::FeatureLevel

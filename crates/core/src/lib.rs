@@ -63,6 +63,7 @@ pub mod effects;
 pub mod entry;
 pub mod group;
 pub mod heartbeats;
+pub mod history;
 pub mod input;
 pub mod lineage;
 pub mod message;

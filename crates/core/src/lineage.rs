@@ -12,7 +12,7 @@ pub use stored::{Lineage, Loss, Sighting};
 use crate::durable::PeerRecord;
 use crate::message::Hello;
 use crate::planted::{Bug, OrBug};
-use crate::types::NodeId;
+use crate::types::{GroupId, NodeId};
 use crate::{codec_enum, codec_struct};
 
 /// The reason why a node takes no part in its cluster. The node keeps its data meanwhile.
@@ -30,9 +30,14 @@ pub enum Hold {
         /// The peer.
         node: NodeId,
     },
+    /// A local replica has decided entries that the newer history of its group lacks.
+    Diverged {
+        /// The group.
+        group: GroupId,
+    },
 }
 
-codec_enum!(Hold { 1 => RolledBack { witness }, 2 => Copy, 3 => LateWitness { node } });
+codec_enum!(Hold { 1 => RolledBack { witness }, 2 => Copy, 3 => LateWitness { node }, 4 => Diverged { group } });
 
 /// Whether a node exchanges messages with its peers. In any other standing, it exchanges only handshakes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

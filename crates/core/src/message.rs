@@ -5,16 +5,18 @@
 
 pub mod legacy;
 
+use crate::codec::{Decode, DecodeError, Encode};
 use crate::durable::{Binding, PeerRecord};
 use crate::entry::{DiskSpace, Entry};
 use crate::group::Configuration;
 use crate::heartbeats::HeartbeatGroup;
+use crate::history::Stamp;
 use crate::lineage::{Account, Progress};
 use crate::ops::messages::GroupEnvelope;
 use crate::time::Instant;
 use crate::types::{Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, NodeId, ReplicaName, Slot};
 use crate::{codec_enum, codec_struct};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 /// Proof that a former leader has released its leases, so that voters need not wait for them to expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -278,6 +280,11 @@ pub enum Message {
         /// The read index: a decided slot that covers every write acknowledged before the request was sent.
         slot: Slot,
     },
+    /// Replaces the reply to a message whose stamp contradicts the sender's newer history.
+    Diverged {
+        /// The stamp of that message.
+        stamp: Stamp,
+    },
 }
 
 codec_enum!(Message {
@@ -301,6 +308,8 @@ codec_enum!(Message {
     18 => ReadIndexReply { ballot, number, slot },
     19 => QuarantinedAccepted { ack, boot, disk_space },
     20 => SnapshotDeclined { snapshot, needed_bytes },
+    // 21 is `STAMP_TAG`.
+    22 => Diverged { stamp },
 });
 
 impl Message {
@@ -321,11 +330,30 @@ pub struct Envelope {
     pub from: ReplicaName,
     /// The recipient. A replica ignores messages for other incarnations.
     pub to: ReplicaName,
+    /// The sender's history, from [`FeatureLevel::HISTORY`] on.
+    pub stamp: Option<Stamp>,
     /// The payload.
     pub message: Message,
 }
 
-codec_struct!(Envelope { from, to, message });
+/// The byte before a stamp. No message has this tag, so an envelope without a stamp needs no marker.
+const STAMP_TAG: u8 = 21;
+
+impl Encode for Envelope {
+    fn encode(&self, out: &mut BytesMut) {
+        (self.from, self.to).encode(out);
+        self.stamp.iter().for_each(|stamp| (STAMP_TAG, *stamp).encode(out));
+        self.message.encode(out);
+    }
+}
+
+impl Decode for Envelope {
+    fn decode(bytes: &mut Bytes) -> Result<Self, DecodeError> {
+        let (from, to) = Decode::decode(bytes)?;
+        let stamp = if bytes.first() == Some(&STAMP_TAG) { Some(<(u8, Stamp)>::decode(bytes)?.1) } else { None };
+        Ok(Self { from, to, stamp, message: Decode::decode(bytes)? })
+    }
+}
 
 /// Any message between two nodes after the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]

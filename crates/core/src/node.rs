@@ -24,6 +24,7 @@ use crate::effects::{Effects, Refused, Reply};
 use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
 use crate::input::{ApplyReport, Input};
+use crate::lineage::Hold;
 use crate::network::{Network, RoundTrips, Traffic};
 use crate::ops::Pending;
 use crate::ops::neighbour_probes::Probing;
@@ -580,7 +581,11 @@ impl Node {
             cx.disk_space = cx.disk_space.min(DiskSpace::Removals);
         }
         act(&mut replica, &mut cx);
+        let has_diverged = std::mem::take(&mut replica.state.has_diverged);
         self.replicas.insert(group, replica);
+        if has_diverged {
+            self.hold(Hold::Diverged { group }, effects);
+        }
         for (name, inviter) in std::mem::take(&mut self.invitations) {
             self.invite(now, name, inviter, effects);
         }

@@ -182,6 +182,20 @@ bugs! {
     RestoredPromiseCounts => "restored-promise-counts",
     /// A witness that returns after the rolled-back node has served joins the cluster's new history.
     LateWitnessJoins => "late-witness-joins",
+    /// A replica handles messages from a replica whose marks contradict its own.
+    StampIgnored => "stamp-ignored",
+    /// A leader proposes writes before its mark is decided.
+    WritesBeforeMark => "writes-before-mark",
+    /// Rounds do not follow the clock, so a ballot that a rollback has erased can exceed the later ones.
+    RoundsIgnoreClock => "rounds-ignore-clock",
+    /// Of two contradicting histories, the newer one stops.
+    OlderHistoryWins => "older-history-wins",
+    /// A leader adopts entries that were proposed before the last mark in its log.
+    AdoptsStaleEntries => "adopts-stale-entries",
+    /// A watch resumes from a revision that its group has skipped.
+    GapIgnored => "gap-ignored",
+    /// A range transfer moves positions without their gaps.
+    GapsStayBehind => "gaps-stay-behind",
     /// A sole founder founds a cluster although a node of another cluster has dialled its address.
     FounderIgnoresCaller => "founder-ignores-caller",
     /// The handshake accepts a peer whose disk was rolled back, once restarts have raised the peer's boot counter above

@@ -176,6 +176,8 @@ impl Replica {
             Message::ReadIndexReply { ballot, number: freshness_request, slot } => {
                 self.on_read_index_reply(ballot, freshness_request, slot, cx)
             }
+            // `admits` has already handled a report that still applies.
+            Message::Diverged { .. } => {}
         }
     }
 
@@ -187,7 +189,7 @@ impl Replica {
 
     /// Marks the slots up to `to` as decided. The log must hold the decided entry, not an older one, in each slot.
     pub(crate) fn advance_decided(&mut self, to: Slot, cx: &mut Context<'_>) {
-        while self.state.decided < to {
+        while self.state.decided < to && self.state.note_decided(self.state.decided.next()) {
             let slot = self.state.decided.next();
             let Some((_, entry)) = self.state.log.get(slot) else {
                 if self.state.backlog.is_none_or(|backlog| slot > backlog.evicted) {
@@ -198,11 +200,10 @@ impl Replica {
                 continue;
             };
             // The leader may wait for the members to apply these entries. A no-op tests their disks.
-            if (entry.kind.is_structural() || entry.kind == EntryKind::Noop) && self.state.advances_on_events() {
+            let is_noop = matches!(entry.kind, EntryKind::Noop | EntryKind::Mark);
+            if (entry.kind.is_structural() || is_noop) && self.state.advances_on_events() {
                 match &mut self.role {
-                    Role::Leader(leader) => {
-                        leader.rounds.wanted |= entry.kind == EntryKind::Noop && leader.change.is_some()
-                    }
+                    Role::Leader(leader) => leader.rounds.wanted |= is_noop && leader.change.is_some(),
                     Role::Follower(_) => self.state.unreported = Some(slot),
                     Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => {}
                 }
@@ -266,6 +267,7 @@ impl Replica {
             return;
         }
         (self.state.applied, self.state.apply_progress_at) = (report.applied, cx.now.instant);
+        self.state.decided_level = self.state.decided_level.max(report.feature_level);
         self.state.report = Some(report);
         self.state.stalled = self.state.stalled.filter(|(slot, _)| *slot > self.state.applied);
         let marked = self.state.decided_on_disk.or_bug(Bug::LogReadPastDecided, || self.state.decided);

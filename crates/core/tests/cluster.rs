@@ -328,7 +328,7 @@ fn only_latest_snapshot_pins_log() {
     let (from, to) = (name(&cluster, other), name(&cluster, leader));
     let pull = |cluster: &mut Cluster, snapshot| {
         let message = Message::SnapshotPull { snapshot, cursor: None };
-        let message = PeerMessage::Replica { envelope: Envelope { from, to, message } };
+        let message = PeerMessage::Replica { envelope: Envelope { from, to, stamp: None, message } };
         cluster.input(leader, Input::Message { from: from.node, message });
         cluster.run(20);
         cluster.status(leader).unwrap().applied

@@ -12,6 +12,7 @@ use scatter_core::durable::{Binding, HardState, MergeTarget, NodeRecord, PeerRec
 use scatter_core::entry::{DiskSpace, Entry, EntryClock, EntryKind, MAX_ENTRY_BYTES};
 use scatter_core::group::{Configuration, Correction, GroupState, Link, Member, Role};
 use scatter_core::heartbeats::HeartbeatGroup;
+use scatter_core::history::{Mark, Stamp};
 use scatter_core::lineage::{Account, Hold, Progress, Standing};
 use scatter_core::message::{
     AcceptedEntry, Ack, Envelope, Hello, HelloError, Message, PeerMessage, Refusal, SnapshotPiece, Ticket,
@@ -123,7 +124,17 @@ fn election() -> impl Strategy<Value = Message> {
         version().prop_map(|configuration| Message::AskMembership { configuration }),
         configuration().prop_map(|configuration| Message::Membership { configuration }),
         slot().prop_map(|decided| Message::Merged { decided }),
+        stamp().prop_map(|stamp| Message::Diverged { stamp }),
     ]
+}
+
+fn stamp() -> impl Strategy<Value = Stamp> {
+    (slot(), slot(), ballot(), any::<(u64, u64, bool)>()).prop_map(
+        |(decided, slot, ballot, (round, nonce, is_recovery))| Stamp {
+            decided,
+            mark: Mark { slot, ballot, round, nonce, is_recovery },
+        },
+    )
 }
 
 fn stream() -> impl Strategy<Value = Message> {
@@ -204,7 +215,8 @@ fn binding() -> impl Strategy<Value = Binding> {
 
 fn peer_message() -> impl Strategy<Value = PeerMessage> {
     let message = prop_oneof![election(), stream()];
-    let envelope = (name(), name(), message).prop_map(|(from, to, message)| Envelope { from, to, message });
+    let envelope = (name(), name(), proptest::option::of(stamp()), message)
+        .prop_map(|(from, to, stamp, message)| Envelope { from, to, stamp, message });
     prop_oneof![
         8 => envelope.prop_map(|envelope| PeerMessage::Replica { envelope }),
         1 => binding().prop_map(|binding| PeerMessage::Bind { binding }),

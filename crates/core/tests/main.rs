@@ -19,6 +19,7 @@ mod outdated_survivor;
 mod placement;
 mod read_steps;
 mod reshaping;
+mod rollbacks;
 mod salvage;
 mod snapshots;
 mod sole_member;

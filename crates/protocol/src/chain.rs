@@ -1,4 +1,4 @@
-//! The rules of a continuous backup, which `scatterctl` runs. The simulator runs all but the checks of boots and TTLs.
+//! The rules of a continuous backup, which `scatterctl` runs. The simulator runs all but the rule for TTLs.
 //!
 //! A *chain* is a [marked cut](crate::cut::CutKind), its *base*, and all later changes. The follower gets the changes
 //! from one watch per segment of the ring. A later mark becomes a *restore point* once the follower has all changes up
@@ -13,20 +13,11 @@ use crate::watch::EventKind;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Gap {
     /// A watch was reset.
-    #[error("the cluster no longer has all changes since the last restore point")]
+    #[error("the cluster no longer has all changes since the last restore point, or its disks were rolled back")]
     Reset,
     /// A mark is below an earlier one.
     #[error("the cluster's versions have fallen, so it has lost writes or runs on older copies of its disks")]
     VersionFell,
-    /// No node process has survived since the follower last saw the nodes.
-    #[error("all nodes have restarted, so they may run on older copies of their disks")]
-    FullRestart,
-}
-
-/// Checks that two successive lists of running node processes have one in common. A node that has run throughout
-/// keeps rolled-back peers from voting. Without such a node, a cursor of a lost history can resume without a reset.
-pub fn check_boots<B: PartialEq>(before: &[B], after: &[B]) -> Result<(), Gap> {
-    if before.iter().any(|boot| after.contains(boot)) { Ok(()) } else { Err(Gap::FullRestart) }
 }
 
 /// Identifies the segment of a watch request, and the marks that preceded the request.

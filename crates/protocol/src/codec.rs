@@ -155,8 +155,30 @@ wrapped!(
 );
 
 /// Implements the codec for a struct. The order of the listed fields defines the layout.
+///
+/// The suffix `if FIELD >= LEVEL { … }` lists fields that are encoded only if an earlier field meets that condition.
+/// Otherwise they have their default values.
 #[macro_export]
 macro_rules! codec_struct {
+    ($type:ident { $($field:ident),* $(,)? } if $gate:ident >= $level:path { $($later:ident),* }) => {
+        impl $crate::codec::Encode for $type {
+            fn encode(&self, out: &mut ::bytes::BytesMut) {
+                $($crate::codec::Encode::encode(&self.$field, out);)*
+                if self.$gate >= $level {
+                    $($crate::codec::Encode::encode(&self.$later, out);)*
+                }
+            }
+        }
+        impl $crate::codec::Decode for $type {
+            fn decode(from: &mut ::bytes::Bytes) -> Result<Self, $crate::codec::DecodeError> {
+                let mut value = Self { $($field: $crate::codec::Decode::decode(from)?,)* $($later: Default::default(),)* };
+                if value.$gate >= $level {
+                    $(value.$later = $crate::codec::Decode::decode(from)?;)*
+                }
+                Ok(value)
+            }
+        }
+    };
     ($type:ident { $($field:ident),* $(,)? }) => {
         impl $crate::codec::Encode for $type {
             fn encode(&self, out: &mut ::bytes::BytesMut) {

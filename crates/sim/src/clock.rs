@@ -4,7 +4,7 @@ use crate::history::Time;
 use scatter_core::time::{Instant, Now, Wall};
 
 /// The true date at the start of a run, in microseconds since the Unix epoch.
-pub const EPOCH_MICROS: u64 = 1_700_000_000_000_000;
+pub const EPOCH_MICROS: u64 = 1_800_000_000_000_000;
 
 const MILLION: i128 = 1_000_000;
 

@@ -1,4 +1,4 @@
-//! Identifies running node processes, so that a continuous backup notices a restart of the whole cluster.
+//! Identifies running node processes, for `GET /v1/boots`.
 
 use crate::Client;
 use crate::shared::DESCRIBE_TIMEOUT;

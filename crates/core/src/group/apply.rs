@@ -22,6 +22,7 @@ use crate::command::{
 };
 use crate::cut::CutCommand;
 use crate::entry::{Entry, EntryKind};
+use crate::history::MarkEntry;
 use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
 use crate::planted::{Bug, OrBug};
@@ -43,6 +44,10 @@ const RECOVERY_SKIPPED_VERSIONS: u64 = 1 << 32;
 /// The lead over the clock with which a recovered group starts otherwise. Its revision is then above those of the lost
 /// writes, so it can tell that a watch cursor belongs to the lost history.
 const RECOVERY_CLOCK_MARGIN_MICROS: u64 = 60_000_000;
+
+/// The number of revisions that a mark skips if the revision leads the clock by more than that margin. The clock then
+/// says nothing about the revisions of a lost history. A larger number would let frequent elections extend the lead.
+const MARK_SKIPPED_VERSIONS: u64 = 1 << 24;
 
 /// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
@@ -127,6 +132,7 @@ impl<S: Store> ApplyContext<'_, S> {
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}
+            EntryKind::Mark => self.begin_history(entry),
             EntryKind::Commands if let Some(command) = entry.cut_command() => outcomes.push(self.cut_command(&command)),
             EntryKind::Commands => outcomes = self.commands(&entry.body)?,
             EntryKind::Configuration => self.configure(entry.body.clone()),
@@ -254,6 +260,17 @@ impl<S: Store> ApplyContext<'_, S> {
         self.configuration = Some(configuration);
     }
 
+    /// Records a leader's mark, and skips the revisions that a lost history may have used.
+    fn begin_history(&mut self, entry: &Entry) {
+        let Some(MarkEntry { mark, .. }) = entry.mark().filter(|_| self.state.has_history()) else { return };
+        self.save_state();
+        let GroupState { revision, history, range, .. } = &mut *self.state;
+        let is_far_ahead = revision.0 > self.clock.0 + RECOVERY_CLOCK_MARGIN_MICROS;
+        let until = if is_far_ahead { Version(revision.0 + MARK_SKIPPED_VERSIONS) } else { self.clock.max(*revision) };
+        history.marks.push(mark);
+        history.gaps.add(range, std::mem::replace(revision, until), until);
+    }
+
     fn raise_feature_level(&mut self, body: Bytes) {
         let Ok(level) = FeatureLevel::from_all(body) else { return };
         if level > self.state.feature_level {
@@ -319,6 +336,7 @@ impl<S: Store> ApplyContext<'_, S> {
                 }
             }
             EntryKind::Noop
+            | EntryKind::Mark
             | EntryKind::Commands
             | EntryKind::Configuration
             | EntryKind::Expire

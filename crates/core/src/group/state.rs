@@ -6,6 +6,7 @@
 pub use scatter_protocol::group::{Configuration, Descriptor, Link, MAX_MEMBERS, Member, Role};
 
 use super::TabletMap;
+use crate::history::History;
 use crate::ops::{Import, OutboxItem, Pending, RecoveryRecord};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{Key, KeyRange, Position};
@@ -124,6 +125,8 @@ pub struct GroupState {
     pub bytes: u64,
     /// True if `keys` and `bytes` are exact. After a range change they are estimates until the next recount.
     pub has_exact_counts: bool,
+    /// The marks of the last leaders, and the revisions that were skipped.
+    pub history: History,
 }
 
 codec_struct!(GroupState {
@@ -150,7 +153,7 @@ codec_struct!(GroupState {
     keys,
     bytes,
     has_exact_counts,
-});
+} if feature_level >= FeatureLevel::HISTORY { history });
 
 impl GroupState {
     /// Returns true if the group's feature level allows transactions.
@@ -187,6 +190,12 @@ impl GroupState {
     #[must_use]
     pub fn has_retention_level(&self) -> bool {
         self.feature_level >= FeatureLevel::RETENTION
+    }
+
+    /// Returns true if the group has reached [`FeatureLevel::HISTORY`].
+    #[must_use]
+    pub fn has_history(&self) -> bool {
+        self.feature_level >= FeatureLevel::HISTORY
     }
 
     /// Returns the range that the group has stopped serving in order to transfer it.
@@ -260,6 +269,7 @@ impl GroupState {
             keys: 0,
             bytes: 0,
             has_exact_counts: true,
+            history: History::default(),
         }
     }
 

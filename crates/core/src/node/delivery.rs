@@ -89,7 +89,7 @@ impl Node {
     }
 
     fn on_envelope(&mut self, now: Now, envelope: Envelope, effects: &mut Effects) {
-        let Envelope { from, to, message } = envelope;
+        let Envelope { from, to, stamp, message } = envelope;
         if to.node != self.record.node {
             return;
         }
@@ -129,7 +129,11 @@ impl Node {
                 self.invite(now, to, from, effects);
             }
         }
-        self.with_replica(now, to.group, effects, |replica, cx| replica.on_message(from, message, cx));
+        self.with_replica(now, to.group, effects, |replica, cx| {
+            if stamp.is_none_or(|stamp| replica.state.admits(from, stamp, &message, cx)) {
+                replica.on_message(from, message, cx);
+            }
+        });
     }
 
     /// Delivers messages between two local groups, and returns true if there were any. These messages describe applied

@@ -237,7 +237,7 @@ impl Node {
         let Message::Accept { ballot, .. } = message else { return };
         let refusal = Refusal::NoCapacity;
         let message = Message::Refuse { ballot: *ballot, refusal, promised: Ballot::ZERO, decided: Slot(0) };
-        let message = PeerMessage::Replica { envelope: Envelope { from: to, to: from, message } };
+        let message = PeerMessage::Replica { envelope: Envelope { from: to, to: from, stamp: None, message } };
         effects.messages.push(Outgoing { to: from.node, address: None, channel: Channel::Control, message });
     }
 
@@ -280,7 +280,7 @@ impl Node {
         let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
         if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedNotSent, || false) {
             let message = Message::Merged { decided: Slot(0) };
-            let message = PeerMessage::Replica { envelope: Envelope { from: gone, to, message } };
+            let message = PeerMessage::Replica { envelope: Envelope { from: gone, to, stamp: None, message } };
             effects.messages.push(Outgoing { to: to.node, address: None, channel: Channel::Control, message });
         }
     }
@@ -291,7 +291,7 @@ impl Node {
         let last = self.tombstones.get(gone.group);
         if let Some(Tombstone { replica, configuration: Some(configuration), .. }) = last {
             let message = Message::Membership { configuration: configuration.clone() };
-            let message = PeerMessage::Replica { envelope: Envelope { from: *replica, to, message } };
+            let message = PeerMessage::Replica { envelope: Envelope { from: *replica, to, stamp: None, message } };
             effects.messages.push(Outgoing { to: to.node, address: None, channel: Channel::Control, message });
         }
     }

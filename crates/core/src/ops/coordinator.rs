@@ -109,6 +109,7 @@ impl Leading<'_> {
             | EntryKind::Configuration
             | EntryKind::Recover => true,
             EntryKind::Noop
+            | EntryKind::Mark
             | EntryKind::Commands
             | EntryKind::Expire
             | EntryKind::FeatureLevel

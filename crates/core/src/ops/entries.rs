@@ -5,6 +5,7 @@ pub use scatter_protocol::ops::OperationId;
 use super::claims::{self, KeptRange};
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::group::Link;
+use crate::history::Gaps;
 use crate::ring::{KeyRange, Position};
 use crate::time::LogTime;
 use crate::types::{
@@ -217,6 +218,8 @@ pub struct SealedRange {
     /// The source group's encoded lanes (clients' write deduplication records). Empty for a merge, where each member
     /// copies them from the source replica on its own node.
     pub lanes: Bytes,
+    /// The revisions that the source's positions have skipped.
+    pub gaps: Gaps,
 }
 
 codec_struct!(SealedRange {
@@ -231,7 +234,7 @@ codec_struct!(SealedRange {
     outer,
     absorbed,
     lanes,
-});
+} if feature_level >= FeatureLevel::HISTORY { gaps });
 
 /// Body of a `TransferDecide` entry, at the coordinator.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::group::count::half;
 use crate::group::{Configuration, GroupState, Link, Links, Member, Role};
+use crate::history::Gaps;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::KeyRange;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, LinksVersion, NodeId, OperationCounter, Slot};
@@ -170,6 +171,7 @@ impl GroupState {
             keys: half(self.keys),
             bytes: half(self.bytes),
             has_exact_counts: false,
+            history: self.history.inherited(),
             ..self.clone()
         };
         if alone {
@@ -241,6 +243,7 @@ impl GroupState {
             children: self.children.iter().map(|(child, _)| (*child, first)).collect(),
             absorbed: self.absorbed.iter().map(|(group, _)| (*group, first)).collect(),
             range_changed_at: first,
+            history: self.history.inherited(),
             ..self.clone()
         };
         child.absorbed.push((self.group, first));
@@ -370,6 +373,7 @@ impl GroupState {
             outer: transfer.merge.then(|| outer.clone()),
             absorbed: self.absorbed.iter().filter(|_| transfer.merge).map(|(group, _)| *group).collect(),
             lanes: if transfer.merge { Bytes::new() } else { lanes() },
+            gaps: self.history.gaps.clone(),
         };
         self.operations = self.operations.next();
         self.pending = Some(Pending::Source {
@@ -398,7 +402,7 @@ impl GroupState {
             return None;
         };
         let after = self.range.end == transfer.moving.start;
-        self.range = range;
+        let own = std::mem::replace(&mut self.range, range);
         self.range_version = self.range_version.max(transfer.range_version).next();
         self.range_changed_at = slot;
         self.keys = self.keys.wrapping_add(sealed_range.keys);
@@ -409,6 +413,9 @@ impl GroupState {
         }
         self.evicted_revision = self.evicted_revision.max(sealed_range.evicted_revision);
         self.feature_level = self.feature_level.max(sealed_range.feature_level);
+        if self.has_history() {
+            self.import_gaps(&own, &transfer.moving, sealed_range, operation.slot);
+        }
         self.relink_after_gain(&transfer, &source, sealed_range, after);
         self.transfers_in.push(Import { operation, at: slot, source: transfer.source, seal: sealed_range.seal });
         let too_many = self.transfers_in.len().saturating_sub(MAX_TRANSFERS_IN);
@@ -435,6 +442,20 @@ impl GroupState {
         let offset_micros =
             if corrected.or_bug(Bug::OffsetsExact, || false) { round_offset(offset_micros) } else { offset_micros };
         Some(RangeChange::Gained { operation, transfer, sealed_range: sealed_range.clone(), offset_micros })
+    }
+
+    /// Joins the gaps of the group's former range with those of a gained one. `begin` is the transfer's first slot.
+    fn import_gaps(&mut self, own: &KeyRange, gained: &KeyRange, source: &SealedRange, begin: Slot) {
+        let mut gaps = Gaps::default();
+        gaps.import(&self.history.gaps, own);
+        if !planted::on(Bug::GapsStayBehind) {
+            gaps.import(&source.gaps, gained);
+        }
+        // An election during the transfer may follow a rollback, and the source's vote lacks that election's gap.
+        if self.history.marks.last().slot > begin {
+            gaps.add(gained, source.revision, self.revision);
+        }
+        self.history.gaps = gaps;
     }
 
     /// Updates the neighbour links after this group has gained a range. After a repartition, the neighbour on that side

@@ -302,8 +302,9 @@ impl Replica {
             self.step_down(None, cx);
             return;
         }
+        let round = self.state.promised.round.max(self.state.seen_round).saturating_add(1);
         let ballot = Ballot {
-            round: self.state.promised.round.max(self.state.seen_round).saturating_add(1),
+            round: round.max(self.state.lowest_round(cx.now.wall)),
             node: self.state.name.node,
             incarnation: self.state.name.incarnation,
         };

@@ -81,6 +81,8 @@ pub(crate) struct Leader {
     pub(crate) peers: BTreeMap<NodeId, Peer>,
     /// The slot of the first new entry of this ballot. The leader serves no read until that entry is applied.
     pub(crate) barrier: Slot,
+    /// The slot of this ballot's mark, or zero if it has none. Nothing is proposed after it until it is decided.
+    mark: Slot,
     /// The undecided entry that changes the members or the key range. Nothing is proposed after it.
     pub(crate) structural: Option<Structural>,
     /// True if this leader requests leases. False if it adopted a configuration entry in phase 1: the voters that
@@ -153,6 +155,7 @@ impl Leader {
             ballot,
             peers: others.into_iter().map(|name| (name.node, Peer::new(name, next, now))).collect(),
             barrier: Slot(u64::MAX),
+            mark: Slot(0),
             leases: adopted.is_none().or_bug(Bug::LeaseAfterAdoption, || true),
             structural: adopted.map(|slot| Structural { slot, adopted: true, members: true }),
             queue: VecDeque::new(),
@@ -360,12 +363,14 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Proposes the barrier, a new leader's initial no-op, unless a configuration entry found in phase 1 must be
-    /// decided first.
+    /// Proposes the barrier, a new leader's first entry, unless a configuration entry found in phase 1 must be decided
+    /// first.
     pub(crate) fn propose_barrier(&mut self, cx: &mut Context<'_>) {
         self.state.read_gate.revoke();
         if self.leader.structural.is_none() {
-            self.leader.barrier = self.propose(EntryKind::Noop, Bytes::new(), Vec::new(), cx);
+            let mark = self.propose_mark(cx);
+            self.leader.mark = mark.unwrap_or_default();
+            self.leader.barrier = mark.unwrap_or_else(|| self.propose(EntryKind::Noop, Bytes::new(), Vec::new(), cx));
         }
     }
 

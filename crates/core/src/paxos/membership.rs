@@ -415,6 +415,7 @@ impl ReplicaState {
             // quorum of that configuration already consists of the surviving members.
             EntryKind::Recover => self.configuration.clone(),
             EntryKind::Noop
+            | EntryKind::Mark
             | EntryKind::Commands
             | EntryKind::Expire
             | EntryKind::FeatureLevel

@@ -4,6 +4,7 @@ pub(crate) mod acceptor;
 pub(crate) mod catch_up;
 pub(crate) mod counting;
 pub(crate) mod disk_space;
+pub(crate) mod divergence;
 pub(crate) mod election;
 pub(crate) mod freshness;
 pub(crate) mod leader;

@@ -279,6 +279,7 @@ impl Replica {
             | Message::Membership { .. }
             | Message::ReadIndex { .. }
             | Message::ReadIndexReply { .. }
+            | Message::Diverged { .. }
             | Message::Merged { .. } => {}
         }
     }

@@ -4,6 +4,7 @@ use super::backlog::Backlog;
 use super::{Context, Replica, ReplicaState, Role};
 use crate::durable::{HardState, RecoveredReplica, Write};
 use crate::group::read_gate::ReadGate;
+use crate::history::Marks;
 use crate::input::ApplyReport;
 use crate::paxos::acceptor::{Cursor, Grant};
 use crate::paxos::election::Follower;
@@ -12,7 +13,7 @@ use crate::paxos::log::Log;
 use crate::paxos::member_reads::MemberReads;
 use crate::planted::{self, Bug, OrBug};
 use crate::time::Instant;
-use crate::types::{Ballot, ReplicaName, Slot};
+use crate::types::{Ballot, FeatureLevel, ReplicaName, Slot};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -32,6 +33,9 @@ impl Replica {
             decided_on_disk: Slot(0),
             replays_through: Slot(0),
             decided: Slot(0),
+            marks: Marks::default(),
+            decided_level: FeatureLevel::FIRST,
+            has_diverged: false,
             leader_decided: Slot(0),
             last_entry_at: cx.now.instant,
             became_idle: false,
@@ -108,7 +112,7 @@ impl Replica {
             replica.state.configuration_slot = report.applied;
             let omitted = recovered.omitted_through;
             replica.state.backlog = (omitted > report.applied).then(|| Backlog::through(omitted));
-            replica.state.report = Some(report);
+            replica.state.load_report(report);
             replica.state.close_gap(cx);
             replica.state.reset_cursor(cx);
             let decided = recovered.hard_state.decided;

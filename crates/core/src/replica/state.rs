@@ -6,6 +6,7 @@ use crate::durable::{HardState, MergeTarget};
 use crate::effects::Outgoing;
 use crate::group::Configuration;
 use crate::group::read_gate::ReadGate;
+use crate::history::Marks;
 use crate::input::ApplyReport;
 use crate::message::{Envelope, Message, PeerMessage};
 use crate::network::Channel;
@@ -46,6 +47,12 @@ pub(crate) struct ReplicaState {
     pub(super) replays_through: Slot,
     /// Every slot up to this one is decided (Raft's commit index).
     pub(crate) decided: Slot,
+    /// The last marks up to `decided`.
+    pub(crate) marks: Marks,
+    /// A lower bound on the feature level at `decided`.
+    pub(crate) decided_level: FeatureLevel,
+    /// True if the group has continued without entries that this replica has decided. The node then stops.
+    pub(crate) has_diverged: bool,
     /// The highest decided slot that a leader has announced. It exceeds `decided` while entries are missing.
     pub(crate) leader_decided: Slot,
     /// The time at which the newest entry arrived.
@@ -186,6 +193,13 @@ impl ReplicaState {
         others
     }
 
+    /// Adopts the report of a state machine that was loaded from the store or from a snapshot.
+    pub(crate) fn load_report(&mut self, report: ApplyReport) {
+        self.marks.install(&report.state.history.marks, report.applied);
+        self.decided_level = self.decided_level.max(report.feature_level);
+        self.report = Some(report);
+    }
+
     pub(super) fn adopt_configuration(&mut self, configuration: Configuration, slot: Slot) {
         let newer = self.configuration.as_ref().is_none_or(|known| known.version < configuration.version);
         if newer {
@@ -229,6 +243,7 @@ impl ReplicaState {
             | Message::Membership { .. }
             | Message::ReadIndex { .. }
             | Message::ReadIndexReply { .. }
+            | Message::Diverged { .. }
             | Message::Merged { .. } => Channel::Control,
         };
         self.push(channel, to, message, cx);
@@ -241,7 +256,7 @@ impl ReplicaState {
         message: Message,
         cx: &mut Context<'_>,
     ) {
-        let envelope = Envelope { from: self.name, to, message };
+        let envelope = Envelope { from: self.name, to, stamp: self.stamp(), message };
         let message = PeerMessage::Replica { envelope };
         cx.effects.messages.push(Outgoing { to: to.node, address, channel, message });
     }

@@ -5,6 +5,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use scatter_core::group::{Correction, Descriptor, GroupState, Link, Links, Member};
+use scatter_core::history::{Gaps, History};
 use scatter_core::ops::claims::KeptRange;
 use scatter_core::ops::messages::{GroupEnvelope, GroupMessage, TransferStatus, Vote};
 use scatter_core::ops::{
@@ -103,6 +104,7 @@ pub(crate) fn surrender() -> impl Strategy<Value = SealedRange> {
                 outer,
                 absorbed,
                 lanes,
+                gaps: Gaps::default(),
             }
         },
     )
@@ -227,6 +229,7 @@ pub(crate) fn state() -> impl Strategy<Value = GroupState> {
             keys,
             bytes,
             has_exact_counts,
+            history: History::default(),
         }
     })
 }

@@ -25,7 +25,7 @@ fn ack() -> Ack {
 
 fn wrap(message: Message) -> PeerMessage {
     let name = ReplicaName { group: GroupId(1), node: NodeId(2), incarnation: Incarnation(3) };
-    PeerMessage::Replica { envelope: Envelope { from: name, to: name, message } }
+    PeerMessage::Replica { envelope: Envelope { from: name, to: name, stamp: None, message } }
 }
 
 /// Checks the bytes of both forms, and that a node reads both as `message`. Spaces separate the fields.

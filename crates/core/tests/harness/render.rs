@@ -154,6 +154,7 @@ pub(crate) fn entry(names: &Names, entry: &Entry) -> String {
     let body = entry.body.clone();
     match entry.kind {
         EntryKind::Noop => "noop".to_owned(),
+        EntryKind::Mark => "mark".to_owned(),
         EntryKind::Commands => {
             let commands: Vec<Bytes> = Decode::from_all(body).unwrap_or_default();
             commands.into_iter().map(command).collect::<Vec<_>>().join(" ")
@@ -266,6 +267,7 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             Message::AskMembership { .. } => "AskMembership",
             Message::Membership { .. } => "Membership",
             Message::Merged { .. } => "Merged",
+            Message::Diverged { .. } => "Diverged",
             Message::ReadIndex { .. } => "ReadIndex",
             Message::ReadIndexReply { .. } => "ReadIndexReply",
         },
@@ -444,6 +446,7 @@ fn between_replicas(names: &Names, message: &Message) -> String {
         Message::AskMembership { configuration } => format!("c{configuration}"),
         Message::Membership { configuration: it } => configuration(it),
         Message::Merged { decided } => format!("d{decided}"),
+        Message::Diverged { stamp } => format!("d{}", stamp.decided),
         Message::ReadIndex { ballot: it, number, reads } => {
             format!("{} request {}, reads {reads}", ballot(*it), request_number(*number))
         }
@@ -527,6 +530,7 @@ pub(crate) fn hold(hold: Hold) -> String {
     match hold {
         Hold::RolledBack { witness } => format!("{} has seen a later state", letter(witness)),
         Hold::Copy => "it is a copy".to_owned(),
+        Hold::Diverged { .. } => "its history has diverged".to_owned(),
         Hold::LateWitness { node } => format!("{} has served from a rolled-back disk", letter(node)),
     }
 }

@@ -286,6 +286,7 @@ impl Model {
         self.clock = entry.clock.revision.0;
         match entry.kind {
             EntryKind::Noop => {}
+            EntryKind::Mark => unreachable!("the strategies generate no marks"),
             EntryKind::Correct => {
                 if let Ok(correction) = Correction::from_all(entry.body.clone()) {
                     self.correct(&correction);

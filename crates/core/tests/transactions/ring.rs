@@ -40,6 +40,8 @@ pub(crate) struct Ring {
     pub(crate) watches: WatchServer<u64, <MapStore as Store>::View>,
     pub(crate) leads: bool,
     pub(crate) now: Instant,
+    /// The leader's clock in the next entries.
+    pub(crate) wall: Version,
     limits: Limits,
     last_group: u64,
     last_client: u64,
@@ -89,6 +91,7 @@ impl Ring {
             watches,
             leads: true,
             now,
+            wall: Version(0),
             limits,
             last_group: 1,
             last_client: 1 << 32,
@@ -139,7 +142,7 @@ impl Ring {
         advance_micros: u64,
         body: Bytes,
     ) -> Result<Vec<CommandOutcome>, StoreError> {
-        let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
+        let entry = Entry { kind, clock: EntryClock { revision: self.wall, advance_micros }, body };
         let entries = vec![(self.state(group).applied.next(), entry)];
         let mut output = self.applier.apply(&Apply { group, entries, waiting: Vec::new() })?;
         self.watches.on_applied(&mut self.applier, &output, self.now);

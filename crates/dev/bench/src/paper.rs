@@ -52,8 +52,6 @@ enum Part {
     Balance,
     /// Figure 16: throughput over nodes, beside ZooKeeper and etcd.
     Scaling,
-    /// Elections without a fault, with default settings across sites.
-    Elections,
     /// Follower reads across sites: their traffic, and the effect of a stopped follower.
     ZoneReads,
 }
@@ -106,7 +104,6 @@ pub fn run(options: &PaperOptions, programs: &Programs, dir: &Path) -> Result<()
         Part::Operations => ("paper-operations", sites::operations(context)?),
         Part::Balance => ("paper-balance", quotas::balance(context)?),
         Part::Scaling => ("paper-scaling", quotas::scaling(context)?),
-        Part::Elections => ("paper-elections", sites::elections(context)?),
         Part::ZoneReads => ("paper-zone-reads", sites::zone_reads(context)?),
     };
     let failures: String = failures.try_iter().collect();

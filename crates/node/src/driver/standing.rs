@@ -59,6 +59,7 @@ fn cause(hold: Hold) -> String {
         Hold::LateWitness { node } => {
             format!("it may hold writes that the cluster lost when the disk of node {node} was rolled back")
         }
+        Hold::Diverged { group } => format!("it holds writes that group {group} lost when a disk was rolled back"),
     }
 }
 
@@ -68,7 +69,9 @@ impl Driver {
         let Standing::Held { hold } = self.node.standing() else { return None };
         let outlook = match hold {
             Hold::RolledBack { .. } | Hold::Copy => "It keeps its data until its groups work without it",
-            Hold::LateWitness { .. } => "It keeps its data until an operator replaces or revives it",
+            Hold::LateWitness { .. } | Hold::Diverged { .. } => {
+                "It keeps its data until an operator replaces or revives it"
+            }
         };
         Some(format!("this node does not vote, because {}. {outlook}; see docs/how-to/disk-copies.md", cause(hold)))
     }

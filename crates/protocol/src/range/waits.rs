@@ -2,9 +2,16 @@
 //!
 //! A new waiter needs a *check*: a short watch that ends at `Live`. It finds the changes that the shared watch began
 //! too late for, or has yet to deliver. The waiters that arrive during one check share the next.
+//!
+//! An index from before the shared watch began may belong to a history that a rollback has lost. Only a group can tell,
+//! so each such index first gets one check of its own.
 
 use crate::types::Version;
 use crate::watch::{Cursor, Event, EventKind, Start};
+use std::collections::BTreeSet;
+
+/// The number of old indexes whose own check is remembered.
+const MAX_VERIFIED: usize = 1_024;
 
 /// One long poll.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +41,8 @@ pub struct Check {
     lowest: Version,
     /// True if the check starts at the shared cursor instead of the index.
     is_shared: bool,
+    /// True if the check only shows that the index belongs to the current history.
+    only_verifies: bool,
 }
 
 /// The caller's next step in a check.
@@ -61,6 +70,10 @@ pub struct RangeWaits {
     is_cursor_lost: bool,
     /// The last check from an index that was reset.
     failed: Option<Check>,
+    /// The highest revision of the cursor at which the shared watch began.
+    began_at: Version,
+    /// Lower indexes that have passed a check of their own.
+    verified: BTreeSet<Version>,
 }
 
 impl RangeWaits {
@@ -75,7 +88,9 @@ impl RangeWaits {
     pub fn verdict(&self, Waiter { index, arrival }: Waiter) -> Verdict {
         if index < self.changed || self.failed.is_some_and(|check| check.number > arrival && check.index == index) {
             Verdict::Changed
-        } else if !self.passed.is_some_and(|check| check.number > arrival && check.lowest <= index) {
+        } else if !self.passed.is_some_and(|check| check.number > arrival && check.lowest <= index)
+            || !self.is_verified(index)
+        {
             Verdict::Unchecked
         } else if self.cursor.spans().all(|(_, revision)| revision >= Some(index)) {
             Verdict::Unchanged
@@ -88,7 +103,16 @@ impl RangeWaits {
     /// Returns true if the waiter's check would start at the shared cursor. Any other check may decide only one index.
     #[must_use]
     pub fn shares_check(&self, waiter: Waiter) -> bool {
-        !self.is_cursor_lost && self.passed.is_some_and(|check| check.lowest <= waiter.index)
+        self.is_covered(waiter.index) && self.is_verified(waiter.index)
+    }
+
+    /// Returns true if all changes between `index` and the shared cursor are known.
+    fn is_covered(&self, index: Version) -> bool {
+        !self.is_cursor_lost && self.passed.is_some_and(|check| check.lowest <= index)
+    }
+
+    fn is_verified(&self, index: Version) -> bool {
+        index >= self.began_at || self.verified.contains(&index)
     }
 
     /// Begins a check, and returns the start of its watch. The previous check must have ended or been abandoned.
@@ -99,7 +123,8 @@ impl RangeWaits {
             Some(Check { lowest, .. }) if is_shared => (lowest, self.cursor.clone()),
             Some(_) | None => (index, Cursor::uniform(index)),
         };
-        (Check { number: self.checks, index, lowest, is_shared }, Start::After(cursor))
+        let only_verifies = !is_shared && self.is_covered(index);
+        (Check { number: self.checks, index, lowest, is_shared, only_verifies }, Start::After(cursor))
     }
 
     /// Handles an event of a check's watch.
@@ -110,9 +135,14 @@ impl RangeWaits {
             EventKind::Changes => {}
             EventKind::Reset if check.is_shared => self.is_cursor_lost = true,
             EventKind::Reset => self.failed = Some(check),
+            EventKind::Live | EventKind::Progress if check.only_verifies => self.note_verified(check.index),
             EventKind::Live | EventKind::Progress => {
+                if !check.is_shared {
+                    self.note_verified(check.index);
+                }
                 (self.cursor, self.is_cursor_lost) = (self.cursor.joined(&event.cursor), false);
                 if self.passed.replace(check).is_none() {
+                    self.began_at = self.cursor.spans().filter_map(|(_, revision)| revision).max().unwrap_or_default();
                     return CheckStep::Share(Start::After(self.cursor.clone()));
                 }
             }
@@ -128,9 +158,16 @@ impl RangeWaits {
                 self.record(event);
                 self.cursor = self.cursor.joined(&event.cursor);
             }
-            None => (self.passed, self.cursor) = (None, Cursor::default()),
+            None => (self.passed, self.cursor, self.verified) = (None, Cursor::default(), BTreeSet::new()),
         }
         self.passed.is_some()
+    }
+
+    fn note_verified(&mut self, index: Version) {
+        if self.verified.len() == MAX_VERIFIED {
+            self.verified.pop_first();
+        }
+        self.verified.insert(index);
     }
 
     fn record(&mut self, event: &Event) {

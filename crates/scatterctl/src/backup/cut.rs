@@ -77,7 +77,7 @@ pub(super) struct Cut {
     id: String,
     #[serde(default)]
     mark: bool,
-    version: u64,
+    pub(super) version: u64,
     time: Time,
     pub(super) cluster: String,
     pub(super) cluster_name: Option<String>,
@@ -245,17 +245,6 @@ impl Mark {
     pub(super) async fn take(remote: &Remote, hold: &Hold) -> Result<Self, Failure> {
         pause(remote, "/v1/marks?", hold, false, |_: &Self| true).await.map_err(explain_missing_route)
     }
-}
-
-/// Returns the IDs of some running node processes.
-pub(super) async fn boots(remote: &Remote) -> Result<Vec<String>, Failure> {
-    #[derive(Deserialize)]
-    struct Reply {
-        boots: Vec<String>,
-    }
-    let response = remote.send(remote.data_request(Method::GET, "/v1/boots"), Effect::Read).await;
-    let reply = serde_json::from_slice::<Reply>(&response.map_err(explain_missing_route)?.body);
-    Ok(reply.map_err(|cause| error(format!("the list of boots is invalid: {cause}")))?.boots)
 }
 
 fn explain_missing_route(failure: Failure) -> Failure {

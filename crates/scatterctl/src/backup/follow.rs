@@ -32,8 +32,10 @@ use layout::Layout;
 use recorder::{Recorder, take_mark};
 use refusals::{Refusals, is_permanent};
 use reqwest::Method;
+use scatter_protocol::types::Version;
 use serde_json::json;
 use std::cell::Cell;
+use std::future::ready;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -254,7 +256,7 @@ impl Task<'_> {
             None => {
                 let start = timeout(START_TIMEOUT, Recorder::start(follower, queue, self.prepare().await?));
                 let mut recorder = start.await.map_err(|_| gap("its watches did not start in time"))??;
-                let base = recorder.during(self.full_backup()).await??;
+                let base = self.full_backup(&mut recorder).await?;
                 (recorder, base)
             }
         };
@@ -287,11 +289,18 @@ impl Task<'_> {
         Ok(Layout::new(cut.cluster.clone(), &cut.boundaries()))
     }
 
-    async fn full_backup(&self) -> Result<Base, Failure> {
-        let Follower { remote, options, hold, .. } = self.follower;
-        let cut = Cut::take_marked(remote, hold).await?;
+    async fn full_backup(&self, recorder: &mut Recorder<'_>) -> Result<Base, Failure> {
+        let cut = recorder.during(Cut::take_marked(self.follower.remote, &self.follower.hold)).await??;
         let Moment(received_ms) = Moment::now();
-        let copied = copy(remote, &cut, &self.store, options.rate).await;
+        // Once the watches have passed the cut, a rollback that loses any of its writes resets them.
+        let passed = recorder.catch_up(Version(cut.version)).await;
+        recorder.during(self.store_cut(cut, received_ms, passed)).await?
+    }
+
+    /// Copies a cut if the watches have `passed` it, and frees it in any case.
+    async fn store_cut(&self, cut: Cut, received_ms: u64, passed: Result<(), Failure>) -> Result<Base, Failure> {
+        let Follower { remote, options, .. } = self.follower;
+        let copied = ready(passed).and_then(|()| copy(remote, &cut, &self.store, options.rate)).await;
         cut.free(remote, &mut Signals::install()?).await?;
         let manifest = copied?;
         manifest.check_sizes(&self.store.list().await?).map_err(|defect| defect.failure(&self.store))?;

@@ -199,23 +199,7 @@ async fn reset_fallen_versions_and_another_cluster_start_new_chains() {
 }
 
 #[tokio::test]
-async fn rollout_between_two_restore_points_keeps_the_chain() {
-    let setup = Setup::new().await;
-    setup.follow_once("t").await;
-    setup.inject(MARK, &[Problem(503, "unavailable"); 1000]);
-    let _follower = setup.follow("t");
-    for _ in 0..2 {
-        setup.mock.lock().boot += 1;
-        setup.more_requests("GET /v1/boots", 2).await;
-    }
-    let reported = setup.more_requests(REPORT, 1);
-    setup.mock.lock().faults.clear();
-    reported.await;
-    assert_eq!(setup.chains("t", "to").await.len(), 1);
-}
-
-#[tokio::test]
-async fn recovery_during_a_round_and_a_full_restart_end_the_chain() {
+async fn recovery_during_a_round_ends_the_chain() {
     let setup = Setup::new().await;
     let first = setup.follow_once("t").await;
     // The watch that precedes the mark gets no reply. The next one becomes live, and only the third is reset.
@@ -223,9 +207,7 @@ async fn recovery_during_a_round_and_a_full_restart_end_the_chain() {
     setup.inject("/v1/watch", &[Hang]);
     setup.mock.lock().watches_before_reset = Some(1);
     let second = setup.follow_once("t").await;
-    setup.mock.lock().boot += 2;
-    let third = setup.follow_once("t").await;
-    assert_eq!(setup.chains("t", "to").await, [first, second, third]);
+    assert_eq!(setup.chains("t", "to").await, [first, second]);
 }
 
 #[tokio::test]
@@ -342,7 +324,9 @@ impl Setup {
     /// Stores chains with one restore point each. Returns the locations of all chains in `t`.
     async fn short_chains(&self, count: usize) -> Vec<String> {
         for _ in 0..count {
-            self.mock.lock().boot += 2;
+            // The first watch that continues an earlier chain is reset.
+            let has_chain = self.path("t").exists();
+            self.mock.lock().watches_before_reset = has_chain.then_some(0);
             self.follow_once("t").await;
         }
         self.chains("t", "location").await

@@ -44,6 +44,8 @@ struct GroupRecord {
     tombstoned: BTreeSet<ReplicaName>,
     /// The slot of the last configuration proposed in each ballot.
     proposed: BTreeMap<Ballot, Slot>,
+    /// The rounds of all durable promises.
+    rounds: BTreeSet<u64>,
     /// The ballots in which a leader has sent an Accept.
     led: BTreeSet<Ballot>,
     /// The state at the highest slot that any replica has applied.

@@ -58,14 +58,8 @@ impl World {
         progress(self)
     }
 
-    /// Returns the highest round that a running replica of the group has promised.
-    fn round_of(&self, group: GroupId) -> u64 {
-        let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        processes.filter_map(|process| Some(process.node.leadership(group)?.1.round)).max().unwrap_or_default()
-    }
-
     fn require_rounds(&self, invariant: u32, group: GroupId, (before, most): (u64, u64), what: &str) -> CheckResult {
-        let rounds = self.round_of(group).saturating_sub(before);
+        let rounds = self.observer.rounds(group).saturating_sub(before);
         require(invariant, rounds <= most, || format!("{what} costs group {group} {rounds} rounds of ballots"))
     }
 
@@ -79,7 +73,7 @@ impl World {
     fn serve_from_afar(&mut self, group: GroupId) -> CheckResult {
         let hosts = Vec::from_iter(0..self.hosts.len());
         self.move_hosts(&hosts, FAR)?;
-        let (round, Some(leader)) = (self.round_of(group), self.leader_of(group)) else { return Ok(()) };
+        let (round, Some(leader)) = (self.observer.rounds(group), self.leader_of(group)) else { return Ok(()) };
         let lacks_lease = |world: &Self| {
             let (host, now) = (&world.hosts[leader], world.now);
             let gate = host.process.as_ref().and_then(|process| process.node.read_gate(group));
@@ -137,7 +131,7 @@ impl World {
     /// I145: large writes cause no election, no second copy and no unbounded queue, and they delay no read.
     fn write_over_thin_links(&mut self, group: GroupId, keys: &[Key]) -> CheckResult {
         self.await_idle()?;
-        let (round, Some(leader)) = (self.round_of(group), self.leader_of(group)) else { return Ok(()) };
+        let (round, Some(leader)) = (self.observer.rounds(group), self.leader_of(group)) else { return Ok(()) };
         let (followers, has_one_queue) = (self.followers_of(group), self.random.permille(300));
         let time = self.limit_links(&TRANSFER_TIMES, has_one_queue);
         // The first value is lost on its way, as with a broken connection.
@@ -168,7 +162,7 @@ impl World {
 
     /// I145: the followers elect a leader in few ballots, although their promises are slow to arrive.
     fn fail_over_with_large_promises(&mut self, group: GroupId, key: &Key) -> CheckResult {
-        let (round, Some(leader)) = (self.round_of(group), self.leader_of(group)) else { return Ok(()) };
+        let (round, Some(leader)) = (self.observer.rounds(group), self.leader_of(group)) else { return Ok(()) };
         let time = self.limit_links(&TRANSFER_TIMES, false);
         // The links have no history yet, so let a heartbeat cross them first.
         self.idle_for(200 * MILLISECOND)?;
@@ -209,7 +203,7 @@ impl World {
         }
         let is_removed = |world: &Self| !world.hosts[host].disk.log.replicas.contains_key(&group);
         let (true, Some(added)) = (self.await_step(is_removed)?, self.candidate(host)) else { return Ok(()) };
-        let (node, round) = (added.0, self.round_of(group));
+        let (node, round) = (added.0, self.observer.rounds(group));
         self.limit_links(&[CHUNK_TIME], false);
         self.change_members(group, vec![added], Vec::new())?;
         let votes = |world: &Self| world.observer.configuration(group).is_some_and(|it| voters(it).contains(&node));

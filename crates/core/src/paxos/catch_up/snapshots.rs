@@ -280,7 +280,7 @@ impl Replica {
             self.state.configuration = Some(report.state.configuration.clone());
             self.state.configuration_slot = through;
         }
-        self.state.report = Some(report);
+        self.state.load_report(report);
         self.state.log.truncate(through);
         if durable {
             cx.write(Write::Truncate { group: self.state.name.group, through });

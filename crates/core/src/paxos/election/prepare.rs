@@ -201,9 +201,7 @@ impl Replica {
         let first = self.state.decided.next();
         let mut entries = Vec::new();
         let mut adopted = None;
-        if let Some(last) =
-            accepted.keys().next_back().filter(|last| (**last >= first).or_bug(Bug::AdoptsNothing, || false))
-        {
+        if let Some(last) = self.state.last_adoptable(&accepted).or_bug(Bug::AdoptsNothing, || None) {
             for slot in (first.0..=last.0).map(Slot) {
                 let found = accepted.get(&slot).map(|(_, entry)| entry).filter(|entry| self.state.may_adopt(entry));
                 let entry = found.cloned().unwrap_or_else(|| Entry::noop(EntryClock::default()));

@@ -98,6 +98,8 @@ impl Leading<'_> {
             let changes = self.leader.change.as_ref().is_some_and(MembershipChange::waits_for_decisions);
             let closed = (self.is_busy_with(&[Activity::StructuralEntry]) || changes)
                 .or_bug(Bug::ProposesPastConfiguration, || false);
+            // A member that accepts a later entry thus also stores that the mark is decided.
+            let closed = closed || (self.state.decided < self.leader.mark).or_bug(Bug::WritesBeforeMark, || false);
             let window = if self.leader.has_large_advance(self.state, cx) { 1 } else { cx.config.pipeline_entries };
             if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
                 return;

@@ -1,7 +1,7 @@
 //! Answers one poll from a replica's current state.
 
 use super::backfill::initial_fill;
-use crate::group::{StateMachine, TabletMap, read_watched_page};
+use crate::group::{GroupState, StateMachine, TabletMap, read_watched_page};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::scan::{Page, PageLimits, Row, Scan};
@@ -9,7 +9,7 @@ use crate::store::{RangeScan, Store, StoreError};
 use crate::time::{Instant, LogTime};
 use crate::types::Version;
 use crate::watch::{
-    Batch, Change, ChangeKind, Cursor, Feed, MIN_RETENTION, Poll, PollReply, Query, SHORT_WAIT, WatchLimits,
+    Batch, Change, ChangeKind, Cursor, Feed, MIN_RETENTION, Poll, PollReply, Query, SHORT_WAIT, Span, WatchLimits,
 };
 use bytes::Bytes;
 
@@ -115,7 +115,9 @@ pub(super) fn serve<S: Store>(
     let through = match poll.query {
         // An intent may belong to an acknowledged transaction, which counts as a change.
         Query::ReadPart { .. } if oldest_intent.is_none() => {
-            unchanged_since(&machine.feed, &scan).unwrap_or(head).min(head)
+            // An index that is inside any group's gap would wake its long polls at once.
+            let lowest = machine.state().history.gaps.end();
+            unchanged_since(&machine.feed, &scan).unwrap_or(head).max(lowest).min(head)
         }
         _ => head,
     };
@@ -123,7 +125,9 @@ pub(super) fn serve<S: Store>(
         Query::Start | Query::Read { rows: false } | Query::ReadPart { rows: false } => {
             Some(Batch::new(scan.span().1, through, Vec::new()))
         }
-        Query::Changes { after } => read_changes(&machine.feed, &scan, after, head, poll.keys_only, limits.reply_bytes),
+        Query::Changes { after } => {
+            read_changes(&machine.feed, machine.state(), &scan, after, poll.keys_only, limits.reply_bytes)
+        }
         Query::List | Query::Read { rows: true } | Query::ReadPart { rows: true } => {
             let limits = PageLimits { bytes: limits.reply_bytes, keys_only: poll.keys_only, ..PageLimits::default() };
             let (view, tablets) = (machine.store().view(), machine.readable_tablets());
@@ -144,19 +148,31 @@ fn unchanged_since(feed: &Feed, scan: &Scan) -> Option<Version> {
     Some(last.map_or(floor, |(_, record)| record.change.revision))
 }
 
-/// Returns the changes after a cursor, or `None` if the feed lacks some of them or the cursor is ahead of the replica.
+/// Returns true if a cursor at `revision` belongs to the group's history, and the feed has all later changes of `span`.
+fn can_resume(feed: &Feed, state: &GroupState, span: &Span, revision: Version) -> bool {
+    // A reply or a divided event can end at or just before any change. After a merge, that change can be inside a gap
+    // of the other positions.
+    let is_at_change = || {
+        let next = feed.after(Version(revision.0.saturating_sub(1))).next();
+        next.is_some_and(|record| record.change.revision <= revision.next())
+    };
+    let equivalent = state.history.gaps.skip(span, revision).or_else(|| is_at_change().then_some(revision));
+    revision <= state.revision && equivalent.is_some_and(|revision| feed.is_complete(span, revision))
+}
+
+/// Returns the changes after a cursor, or `None` if the replica cannot resume it.
 fn read_changes(
     feed: &Feed,
+    state: &GroupState,
     scan: &Scan,
     after: &Cursor,
-    head: Version,
     keys_only: bool,
     max_bytes: u32,
 ) -> Option<Batch> {
-    let after = after.within(&scan.span());
+    let (after, head) = (after.within(&scan.span()), state.revision);
     let mut through = head;
     for (span, revision) in after.spans() {
-        through = through.min(revision.filter(|it| *it <= head && feed.is_complete(&scan.within(span), *it))?);
+        through = through.min(revision.filter(|it| can_resume(feed, state, &scan.within(span), *it))?);
     }
     let (mut changes, mut bytes, to) = (Vec::new(), 0, scan.span().1);
     for (examined, record) in feed.after(through).enumerate() {

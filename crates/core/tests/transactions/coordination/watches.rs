@@ -1,6 +1,7 @@
 //! Watches through range changes, restarts and eviction.
 
 mod backfills;
+mod rollbacks;
 
 use super::reader::{Reader, describe};
 use crate::transactions::fixtures::{add, each, key, put};

@@ -3,14 +3,12 @@
 
 pub(crate) mod cases;
 mod deployment;
-mod elections;
 mod operations;
 mod placement;
 pub(crate) mod requests;
 mod rounds;
 mod zone_reads;
 
-pub(super) use elections::run as elections;
 pub(super) use operations::run as operations;
 pub(super) use placement::run as placement;
 pub(super) use rounds::run as rounds;

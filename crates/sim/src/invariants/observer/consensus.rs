@@ -31,13 +31,17 @@ impl Observer {
                 Write::Tombstone { replica, .. } => {
                     self.group(replica.group).tombstoned.insert(*replica);
                 }
-                Write::Node { .. }
-                | Write::Peer { .. }
-                | Write::Create { .. }
-                | Write::HardState { .. }
-                | Write::Truncate { .. } => {}
+                Write::HardState { group, state } => {
+                    self.group(*group).rounds.insert(state.promised.round);
+                }
+                Write::Node { .. } | Write::Peer { .. } | Write::Create { .. } | Write::Truncate { .. } => {}
             }
         }
+    }
+
+    /// Returns the number of different rounds that the group's replicas have promised.
+    pub fn rounds(&self, group: GroupId) -> u64 {
+        self.groups.get(&group).map_or(0, |record| record.rounds.len() as u64)
     }
 
     /// Records that a host treats `entry` as decided at `slot`.
@@ -252,6 +256,7 @@ impl Observer {
             | Message::Membership { .. }
             | Message::ReadIndex { .. }
             | Message::ReadIndexReply { .. }
+            | Message::Diverged { .. }
             | Message::Merged { .. } => None,
         };
         let Some(ballot) = needs else { return Ok(()) };

@@ -1,0 +1,139 @@
+//! The intervals of revisions that spans of the ring have skipped.
+
+use crate::codec_struct;
+use crate::planted::{Bug, OrBug};
+use crate::ring::{KeyRange, Position};
+use crate::types::Version;
+use crate::watch::Span;
+
+/// The number of gaps that a group keeps.
+const MAX_GAPS: usize = 32;
+
+/// The owner of the positions from `from` up to `to` went from the revision `after` straight to `until`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Gap {
+    from: Position,
+    to: Option<Position>,
+    after: Version,
+    until: Version,
+}
+
+codec_struct!(Gap { from, to, after, until });
+
+impl Gap {
+    /// Returns the positions that the gap shares with a span, if there are any.
+    fn within(&self, (from, to): &Span) -> Option<Span> {
+        let (from, to) = (from.max(&self.from), to.iter().chain(&self.to).min());
+        to.is_none_or(|to| from < to).then(|| (from.clone(), to.cloned()))
+    }
+}
+
+/// The last gaps of a group's positions. No server has issued a cursor inside a gap, except in a lost history.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Gaps {
+    /// The gaps in the order of their ends.
+    list: Vec<Gap>,
+    /// The highest end of a gap that was dropped from the list.
+    forgotten: Version,
+}
+
+codec_struct!(Gaps { list, forgotten });
+
+impl Gaps {
+    /// Records that the positions of `range` have skipped the revisions between `after` and `until`.
+    pub(crate) fn add(&mut self, range: &KeyRange, after: Version, until: Version) {
+        if after < until {
+            self.extend(range.spans().into_iter().map(|(from, to)| Gap { from, to, after, until }));
+        }
+    }
+
+    /// Adds the gaps that `other` has within `range`.
+    pub(crate) fn import(&mut self, other: &Self, range: &KeyRange) {
+        self.forgotten = self.forgotten.max(other.forgotten);
+        for span in range.spans() {
+            self.extend(
+                other.list.iter().filter_map(|gap| gap.within(&span).map(|(from, to)| Gap { from, to, ..*gap })),
+            );
+        }
+    }
+
+    fn extend(&mut self, gaps: impl Iterator<Item = Gap>) {
+        self.list.extend(gaps);
+        self.list.sort_by(|a, b| (a.until, a.after, &a.from).cmp(&(b.until, b.after, &b.from)));
+        // A merge joins the pieces of a gap that a split has divided.
+        self.list.dedup_by(|next, gap| {
+            let continues = (gap.after, gap.until, gap.to.as_ref()) == (next.after, next.until, Some(&next.from));
+            if continues {
+                gap.to = next.to.take();
+            }
+            continues
+        });
+        let dropped = self.list.drain(..self.list.len().saturating_sub(MAX_GAPS));
+        self.forgotten = dropped.map(|gap| gap.until).fold(self.forgotten, Version::max);
+    }
+
+    /// Returns a revision from which on no cursor is inside a gap.
+    pub(crate) fn end(&self) -> Version {
+        self.list.last().map_or(self.forgotten, |gap| gap.until.max(self.forgotten))
+    }
+
+    /// Returns the highest revision that the gaps alone prove equivalent to a cursor at `revision`. Returns `None` if
+    /// the cursor may belong to a lost history.
+    pub(crate) fn skip(&self, span: &Span, revision: Version) -> Option<Version> {
+        let later = &self.list[self.list.partition_point(|gap| gap.until <= revision)..];
+        let mut overlapping = later.iter().filter_map(|gap| Some((gap, gap.within(span)?)));
+        overlapping.try_fold((revision >= self.forgotten).then_some(revision)?, |revision, (gap, shared)| {
+            let is_inside = (gap.after < revision && revision < gap.until).or_bug(Bug::GapIgnored, || false);
+            (!is_inside).then_some(if gap.after == revision && shared == *span { gap.until } else { revision })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    fn at(number: u8) -> Position {
+        Position(Bytes::copy_from_slice(&[number]))
+    }
+
+    fn range(start: u8, end: u8) -> KeyRange {
+        KeyRange { start: at(start), end: at(end) }
+    }
+
+    fn skip(gaps: &Gaps, (from, to): (u8, u8), revision: u64) -> Option<u64> {
+        gaps.skip(&(at(from), Some(at(to))), Version(revision)).map(|it| it.0)
+    }
+
+    #[test]
+    fn only_cursors_strictly_inside_a_gap_are_lost() {
+        let mut gaps = Gaps::default();
+        gaps.add(&range(8, 4), Version(10), Version(20));
+        gaps.add(&range(8, 4), Version(20), Version(30));
+        let found = [9, 10, 11, 19, 20, 21, 30].map(|revision| skip(&gaps, (1, 3), revision));
+        assert_eq!(found, [Some(9), Some(30), None, None, Some(30), None, Some(30)]);
+        assert_eq!([skip(&gaps, (4, 8), 15), skip(&gaps, (3, 5), 15)], [Some(15), None]);
+        assert_eq!(skip(&gaps, (3, 5), 10), Some(10), "positions outside the gap may have changed");
+    }
+
+    #[test]
+    fn import_takes_only_the_gaps_of_its_range() {
+        let (mut source, mut target) = (Gaps::default(), Gaps::default());
+        source.add(&range(2, 8), Version(10), Version(20));
+        target.import(&source, &range(6, 9));
+        assert_eq!([(2, 6), (6, 7), (8, 9)].map(|span| skip(&target, span, 15)), [Some(15), None, Some(15)]);
+        target.import(&source, &range(1, 6));
+        assert_eq!(target, source);
+    }
+
+    #[test]
+    fn cursors_below_a_forgotten_gap_are_lost() {
+        let mut gaps = Gaps::default();
+        for number in 1..=MAX_GAPS as u64 + 1 {
+            gaps.add(&range(1, 2), Version(100 * number), Version(100 * number + 10));
+        }
+        assert_eq!(gaps.list.len(), MAX_GAPS);
+        assert_eq!([105, 110].map(|revision| skip(&gaps, (1, 2), revision)), [None, Some(110)]);
+    }
+}

@@ -1,0 +1,135 @@
+//! A voter's disk is rolled back while the only witness of its later state is away.
+
+use crate::harness::disk::{Disk, copy_store};
+use crate::harness::network::{Fate, Rule};
+use crate::harness::{Cluster, id};
+use scatter_core::group;
+use scatter_core::lineage::{Hold, Standing};
+use scatter_core::ring::Key;
+use scatter_core::store::map::MapStore;
+
+/// Moves the clocks to 2027, when rounds follow them.
+const SKEW_MICROS: u64 = 100_000_000_000_000;
+
+fn drop_messages(cluster: &mut Cluster, from: char, to: char, kind: Option<&str>) {
+    cluster.network.rules.push(Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost });
+}
+
+fn cut(cluster: &mut Cluster, one: char, other: char) {
+    drop_messages(cluster, one, other, None);
+    drop_messages(cluster, other, one, None);
+}
+
+fn write(cluster: &mut Cluster, key: &str, value: &str) {
+    let request = cluster.put(cluster.leader().expect("a leader"), key, value);
+    cluster.run(100);
+    assert!(cluster.outcomes.contains_key(&request), "{key}={value} is acknowledged");
+}
+
+fn value(cluster: &mut Cluster, node: char, key: &str) -> Option<String> {
+    let (group, key) = (cluster.group(), Key::new(key.as_bytes().to_vec()).expect("a key"));
+    let tablets = cluster.process(node).applier.readable_tablets(group).expect("a replica");
+    let found = group::read(&cluster.host(node).store, &tablets, &key).expect("a readable store");
+    found.map(|found| String::from_utf8_lossy(&found.value).into_owned())
+}
+
+fn standings(cluster: &mut Cluster, nodes: &str) -> Vec<Standing> {
+    nodes.chars().map(|node| cluster.process(node).node.standing()).collect()
+}
+
+fn started() -> Cluster {
+    let mut cluster = Cluster::bootstrap("ABC");
+    cluster.hosts.values_mut().for_each(|host| host.wall_skew_micros = SKEW_MICROS);
+    cluster.run(1_000);
+    cluster
+}
+
+/// Lets A and B write without C and change leaders twice per `round_trip`. Then restarts C and a rolled-back B, while A
+/// is down.
+fn lose_writes(writes: usize, round_trips: usize) -> Cluster {
+    let mut cluster = started();
+    write(&mut cluster, "k", "first");
+    cluster.crash('C');
+    let host = cluster.host('B');
+    let saved: (Disk, MapStore) = (host.disk.clone(), copy_store(&host.store));
+    (0..writes).for_each(|_| write(&mut cluster, "k", "lost"));
+    for (from, to) in [('A', 'B'), ('B', 'A')].repeat(round_trips) {
+        cluster.transfer_leader(from, to);
+        cluster.run(1_000);
+        assert_eq!(cluster.leader(), Some(to));
+    }
+    "AB".chars().for_each(|node| cluster.crash(node));
+    cluster.run(3_000);
+    let host = cluster.host('B');
+    (host.disk, host.store) = saved;
+    "BC".chars().for_each(|node| cluster.start(node));
+    cluster
+}
+
+#[test]
+fn witness_that_meets_only_the_third_voter_is_held() {
+    for (lost, round_trips, later) in [(1, 0, 9), (9, 0, 1), (1, 2, 9), (9, 2, 1), (1, 20, 1)] {
+        let mut cluster = lose_writes(lost, round_trips);
+        cluster.run(2_000);
+        (0..later).for_each(|number| write(&mut cluster, &format!("later{number}"), "x"));
+        cut(&mut cluster, 'A', 'B');
+        cluster.start('A');
+        cluster.run(5_000);
+        let held = Standing::Held { hold: Hold::Diverged { group: cluster.group() } };
+        assert_eq!(standings(&mut cluster, "ABC"), [held, Standing::Active, Standing::Active], "{round_trips}");
+        cluster.network.rules.clear();
+        cluster.run(2_000);
+        write(&mut cluster, "last", "x");
+        let values = ['A', 'B', 'C'].map(|node| value(&mut cluster, node, "k").unwrap_or_default());
+        assert_eq!(values, ["lost", "first", "first"]);
+        assert!("BC".chars().all(|node| value(&mut cluster, node, "later0").is_some()));
+        assert_eq!(cluster.process('B').node.id(), id('B'));
+    }
+}
+
+#[test]
+fn first_write_after_a_rollback_survives_the_crash_of_its_leader() {
+    let mut cluster = lose_writes(9, 0);
+    while cluster.leader().is_none() {
+        cluster.run(1);
+    }
+    let request = cluster.put('B', "later", "x");
+    while !cluster.outcomes.contains_key(&request) {
+        cluster.run(1);
+    }
+    cut(&mut cluster, 'B', '*');
+    cluster.crash('B');
+    cluster.crash('C');
+    "AC".chars().for_each(|node| cluster.start(node));
+    cluster.run(5_000);
+    assert_eq!(cluster.leader(), None, "the witness must not lead the third voter back to the lost history");
+    cluster.network.rules.clear();
+    cluster.start('B');
+    cluster.run(5_000);
+    assert!("BC".chars().all(|node| value(&mut cluster, node, "later").is_some()));
+}
+
+#[test]
+fn mark_after_a_replaced_entry_is_not_adopted() {
+    let mut cluster = started();
+    // A logs a write and then a mark, which reach nobody else.
+    drop_messages(&mut cluster, 'A', '*', Some("Accept"));
+    "BC".chars().for_each(|node| drop_messages(&mut cluster, node, '*', Some("PreVote")));
+    cluster.put('A', "k", "undecided");
+    cluster.run(10);
+    cluster.crash('A');
+    cluster.start('A');
+    while cluster.leader().is_none() {
+        cluster.run(1);
+    }
+    cluster.run(10);
+    cluster.crash('A');
+    // B's mark takes the slot of that write.
+    cluster.network.rules.clear();
+    cluster.run(2_000);
+    cluster.crash(cluster.leader().expect("a leader"));
+    cluster.start('A');
+    cluster.run(3_000);
+    write(&mut cluster, "k", "last");
+    assert_eq!(standings(&mut cluster, "A"), [Standing::Active]);
+}

@@ -1,0 +1,116 @@
+//! Watches and long polls across new leaders, restarts and rollbacks of the store.
+
+use super::Reader;
+use crate::harness::disk::copy_store;
+use crate::transactions::fixtures::{each, key, put};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
+use scatter_core::entry::EntryKind;
+use scatter_core::history::{Mark, MarkEntry};
+use scatter_core::scan::Scan;
+use scatter_core::store::map::MapStore;
+use scatter_core::types::Version;
+use scatter_protocol::range::{CheckStep, RangeWaits, Verdict};
+
+fn write(ring: &mut Ring, index: usize, value: &'static str) {
+    ring.wall.0 += 1_000_000;
+    ring.run(each(&[index], put(value))).unwrap();
+}
+
+/// Applies the mark of a new leader in every group.
+fn elect(ring: &mut Ring) {
+    ring.wall.0 += 1_000_000;
+    for group in ring.groups() {
+        let mark = Mark { slot: ring.state(group).applied.next(), ..Mark::default() };
+        ring.append(group, EntryKind::Mark, &MarkEntry { mark, previous: 0 });
+    }
+}
+
+fn restart_from(ring: &mut Ring, store: MapStore) {
+    ring.store = store;
+    ring.restart();
+    elect(ring);
+}
+
+#[test]
+fn cursor_of_a_lost_write_resets() {
+    for is_ahead_of_the_clock in [false, true] {
+        let mut ring = Ring::new(&[]);
+        ring.wall = Version(1 << 40);
+        write(&mut ring, 1, "old");
+        ring.wall = if is_ahead_of_the_clock { Version(0) } else { ring.wall };
+        let (snapshot, mut reader) = (copy_store(&ring.store), Reader::live(&mut ring, Scan::key(&key(1))));
+        write(&mut ring, 1, "lost");
+        assert_eq!(reader.read(&mut ring), ["lost"]);
+        restart_from(&mut ring, snapshot);
+        (0..3).for_each(|_| write(&mut ring, 2, "unrelated"));
+        reader.resume(&mut ring);
+        assert_eq!(reader.read(&mut ring), ["reset", "old", "live"]);
+    }
+}
+
+#[test]
+fn cursor_of_a_lost_write_resets_after_its_range_has_moved() {
+    let mut ring = Ring::new(&[5]);
+    write(&mut ring, 9, "old");
+    let (snapshot, mut reader) = (copy_store(&ring.store), Reader::live(&mut ring, Scan::key(&key(9))));
+    write(&mut ring, 9, "lost");
+    assert_eq!(reader.read(&mut ring), ["lost"]);
+    restart_from(&mut ring, snapshot);
+    ring.merge(SECOND);
+    reader.resume(&mut ring);
+    assert_eq!(reader.read(&mut ring), ["reset", "old", "live"]);
+}
+
+#[test]
+fn cursor_of_a_lost_write_resets_after_a_repeated_transfer() {
+    let mut ring = Ring::new(&[5]);
+    write(&mut ring, 9, "old");
+    ring.seal(SECOND, FIRST, ring.state(SECOND).range.clone());
+    let snapshot = copy_store(&ring.store);
+    ring.end_transfer(SECOND, true);
+    write(&mut ring, 9, "lost");
+    let mut reader = Reader::live(&mut ring, Scan::key(&key(9)));
+    restart_from(&mut ring, snapshot);
+    ring.end_transfer(SECOND, true);
+    reader.resume(&mut ring);
+    assert_eq!(reader.read(&mut ring), ["reset", "old", "live"]);
+}
+
+#[test]
+fn elections_restarts_and_merges_reset_no_current_cursor() {
+    let mut ring = Ring::new(&[5]);
+    write(&mut ring, 1, "a");
+    write(&mut ring, 9, "b");
+    let mut reader = Reader::live(&mut ring, Scan::all());
+    for _ in 0..2 {
+        elect(&mut ring);
+        let store = ring.store.clone();
+        restart_from(&mut ring, store);
+    }
+    ring.merge(SECOND);
+    write(&mut ring, 9, "c");
+    reader.resume(&mut ring);
+    assert_eq!(reader.read(&mut ring), ["c", "live"]);
+}
+
+#[test]
+fn lost_index_wakes_its_long_poll_beside_a_valid_older_one() {
+    let mut ring = Ring::new(&[]);
+    write(&mut ring, 1, "old");
+    let (snapshot, valid) = (copy_store(&ring.store), ring.state(FIRST).revision);
+    write(&mut ring, 1, "lost");
+    let lost = ring.state(FIRST).revision;
+    restart_from(&mut ring, snapshot);
+    let mut waits = RangeWaits::default();
+    let verdicts = [valid, lost, valid].map(|index| {
+        let waiter = waits.waiter(index);
+        while waits.verdict(waiter) == Verdict::Unchecked {
+            let (check, start) = waits.begin_check(waiter);
+            let mut reader = Reader::new(&mut ring, Scan::all(), start);
+            reader.read(&mut ring);
+            assert!(reader.events.iter().any(|event| waits.on_check_event(check, event) != CheckStep::Continue));
+        }
+        waits.verdict(waiter)
+    });
+    assert_eq!(verdicts, [Verdict::Unchanged, Verdict::Changed, Verdict::Unchanged]);
+}
