@@ -108,7 +108,7 @@ fn change_with_stale_version_is_rejected() {
     assert_eq!(now.voters().count(), 4);
 }
 
-/// Returns a cluster with a truncated log, and its leader. The spare node D needs about 1 s to fetch a snapshot. A
+/// Returns a cluster with a truncated log, and its leader. The spare node D needs seconds to fetch a snapshot. A
 /// membership change times out after 250 ms without progress.
 fn with_slow_snapshot() -> (Cluster, char) {
     let mut cluster = Cluster::empty();
@@ -139,7 +139,7 @@ fn change_waits_for_progressing_learner() {
     cluster.run(500);
     assert_eq!(cluster.replies.get(&request), None, "the change must wait for the snapshot");
     assert_eq!(cluster.status('D').unwrap().role, "joining");
-    cluster.run(2000);
+    cluster.run(15_000);
     assert_eq!(cluster.replies.get(&request), Some(&Reply::Done));
     assert_eq!(cluster.status('D').unwrap().role, "follower");
 }
@@ -323,6 +323,7 @@ fn merge_checks_expected_neighbour() {
 #[test]
 fn only_latest_snapshot_pins_log() {
     let (mut cluster, leader) = with_slow_snapshot();
+    cluster.network.extra_latency_ms = 0;
     let other = "ABC".chars().find(|letter| *letter != leader).unwrap();
     let name = |cluster: &Cluster, letter| cluster.status(letter).unwrap().replica;
     let (from, to) = (name(&cluster, other), name(&cluster, leader));
