@@ -19,7 +19,7 @@ const REMOTE_HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 /// Reruns the named test in a child process with a loopback-only network namespace and its own name servers. Returns
 /// true in the child and false in the parent.
-fn enter_network_namespace(test: &str) -> bool {
+pub(crate) fn enter_network_namespace(test: &str) -> bool {
     if std::env::var_os(NAMESPACE_VAR).is_some() {
         return true;
     }

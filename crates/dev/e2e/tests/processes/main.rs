@@ -34,6 +34,7 @@ mod memory;
 mod migration;
 mod neighbour_probes;
 mod old_clients;
+mod old_data;
 mod overload;
 mod pauses;
 mod peer_garbage;
