@@ -13,7 +13,7 @@ BUILD := $(if $(PREBUILT),true,$(CARGO) build)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 
 # The last release.
-RELEASE := a9738799
+RELEASE := c4fc164c
 
 SEEDS ?= 200
 SEED ?=
@@ -135,8 +135,7 @@ manifests: ## Generates k8s/manifests and the values table from the Helm chart
 	@exec scripts/chart.sh write
 
 interface-list: deps ## Writes the lists for interface-test from the commit RELEASE
-	@programs=$$(scripts/release.sh $(RELEASE)); doc=$$(scripts/release.sh $(RELEASE) doc); \
-	    exec $(INTERFACE) record $(RELEASE) "$$programs" "$$doc"
+	@programs=$$(scripts/release.sh $(RELEASE)); exec $(INTERFACE) record $(RELEASE) "$$programs"
 
 released: deps
 	@scripts/release.sh $(RELEASE)
@@ -273,9 +272,9 @@ nightly: ## Runs the long checks, even after one fails: advisories, SEEDS=10000,
 advisories: ## Checks the dependencies against the RustSec database, which it downloads
 	@deny=$$(scripts/tools.sh cargo-deny); exec "$$deny" --locked check advisories $(ARGS)
 
-interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface is compatible with the last release
+interface-test: deps ## Checks that the public interface is compatible with the last release
 	@$(BUILD) $(PROGRAMS)
-	@exec $(INTERFACE) check $(RELEASE) "$(TARGET)/debug" "$(TARGET)/doc/scatter_client"
+	@exec $(INTERFACE) check $(RELEASE) "$(TARGET)/debug"
 
 lint: ## Lints Python, JavaScript, YAML and the workflow, and checks types
 	@exec scripts/lint.sh

@@ -60,12 +60,14 @@ install_tools() {
 
 # Packs the last release with its own scripts.
 make_released_package() {
-    local commit programs
+    local commit programs version
     commit=$(sed -n 's/^RELEASE := //p' Makefile)
     programs=$(scripts/release.sh "$commit")
     mkdir "$work/released"
     git archive "$commit" | tar --extract --directory "$work/released"
-    SCATTER_PROGRAMS=$programs "$work/released/scripts/package.sh" --debug >/dev/null
+    # Revision 0 makes this checkout's package an upgrade, even if it still has the release's version.
+    read -r _ version _ < <("$programs/scatterctl" --version)
+    SCATTER_PROGRAMS=$programs PACKAGE_VERSION=$version-0 "$work/released/scripts/package.sh" --debug >/dev/null
     mv "$work"/released/dist/*.deb "$work/released.deb"
 }
 

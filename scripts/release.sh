@@ -3,7 +3,6 @@
 #
 #   scripts/release.sh COMMIT             its four programs, not optimised: for tests
 #   scripts/release.sh COMMIT optimised   the same as they were shipped: for benchmarks
-#   scripts/release.sh COMMIT doc         the rustdoc pages of its scatter-client
 #
 #   SCATTER_CACHE      where the result is kept (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
 #   CARGO_TARGET_DIR   the target directory whose third-party crates are reused (default: target)
@@ -45,26 +44,13 @@ build_programs() {
 # Builds with the release's own profile and target directory, so that nothing of this checkout affects the result.
 build_optimised() {
     unset "${!CARGO_PROFILE_RELEASE_@}" "${!PGO_@}"
-    # Releases before 0.5.0 had no profile-guided optimisation.
-    if [ -e "$work/scripts/pgo.sh" ]; then
-        CARGO_TARGET_DIR=$work/target "$work/scripts/pgo.sh"
-        mv "$work/target/pgo/programs" "$work/result"
-        return
-    fi
-    (cd "$work" && CARGO_TARGET_DIR=$work/target \
-        scripts/cargo.sh build --release --locked --package=scatter-{node,gateway,admin,client})
-    mkdir "$work/result"
-    mv "$work"/target/release/{scatter-{node,gateway,admin},scatterctl} "$work/result"
-}
-
-build_doc() {
-    release_cargo doc --no-deps --lib -p scatter-client
-    mv "$work/target/doc/scatter_client" "$work/result"
+    CARGO_TARGET_DIR=$work/target "$work/scripts/pgo.sh"
+    mv "$work/target/pgo/programs" "$work/result"
 }
 
 kind=${2:-programs}
-[[ $# -ge 1 && $# -le 2 && $kind =~ ^(programs|optimised|doc)$ ]] ||
-    fail "usage: scripts/release.sh COMMIT [optimised|doc]"
+[[ $# -ge 1 && $# -le 2 && $kind =~ ^(programs|optimised)$ ]] ||
+    fail "usage: scripts/release.sh COMMIT [optimised]"
 if ! commit=$(git rev-parse --quiet --verify --end-of-options "$1^{commit}" 2>/dev/null); then
     case $(git rev-parse --is-shallow-repository 2>/dev/null) in
         true) fail "this shallow clone does not have commit $1; run \`git fetch --unshallow\`" ;;

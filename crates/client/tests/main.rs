@@ -3,5 +3,6 @@
 mod against_fakes;
 mod coordination;
 mod fake;
+mod manual;
 mod member_reads;
 mod usage;

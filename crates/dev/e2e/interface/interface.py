@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import declared
-import library
 import observed
 from local_cluster import WAIT_SECONDS, Cluster, running_cluster
 
@@ -17,9 +16,8 @@ RECORDED_ROUNDS = 5
 Source = Callable[[], Iterable[str]]
 
 
-def sections(cluster: Cluster, doc: Path) -> Iterator[tuple[str, Source, bool]]:
+def sections(cluster: Cluster) -> Iterator[tuple[str, Source, bool]]:
     """Yields each list's name, the source of its facts, and whether the facts vary with timing."""
-    yield "library", lambda: library.items(doc), False
     yield "flags", lambda: declared.flags(cluster.programs), False
     yield "settings", lambda: declared.settings(cluster.programs), False
     yield "routes", lambda: declared.routes(cluster), False
@@ -61,14 +59,13 @@ def main() -> int:
     parser.add_argument("action", choices=["record", "check"])
     parser.add_argument("release", help="the release name, used as the directory of its lists")
     parser.add_argument("programs", type=Path, help="the directory of the programs")
-    parser.add_argument("doc", type=Path, help="the directory of scatter-client's rustdoc pages")
     options = parser.parse_args()
     lists = Path(__file__).parent / options.release
     if options.action == "check" and not lists.is_dir():
         parser.error(f"{lists} does not exist; `make interface-list` writes it")
     passed = True
     with running_cluster(options.programs.resolve()) as cluster:
-        for name, source, varies in sections(cluster, options.doc):
+        for name, source, varies in sections(cluster):
             if options.action == "record":
                 record(lists / f"{name}.txt", source, varies)
             else:

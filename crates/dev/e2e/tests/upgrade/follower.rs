@@ -1,6 +1,6 @@
 //! Continuous backup during a rolling upgrade.
 
-use super::{CURRENT, PROGRESS, RELEASED, Upgrade, Version, scatterctl, try_scatterctl};
+use super::{CURRENT, PROGRESS, RELEASED, Upgrade, Version, current_level, scatterctl, try_scatterctl};
 use scatter_e2e::cluster::{Cluster, put_with_retries, scan_with_retries};
 use scatter_e2e::wait;
 use scatter_testbed::process::Process;
@@ -39,7 +39,7 @@ fn a_backup_follower_keeps_its_chain_through_an_upgrade() {
         upgrade.workload.wait_progress(PROGRESS);
         wait_for_point(gateway, &target, &format!("step/{}", node.name));
     }
-    upgrade.check_level_is(9);
+    upgrade.check_level_is(current_level());
     upgrade.split_and_merge();
     wait_for_point(gateway, &target, "step/level");
 

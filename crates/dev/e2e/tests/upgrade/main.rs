@@ -3,7 +3,6 @@
 
 mod auth_file;
 mod follower;
-mod full_disk;
 #[path = "../processes/three_teams/mod.rs"]
 mod teams;
 
@@ -34,15 +33,21 @@ const COUNTERS: usize = 12;
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
 
 /// The version number and the commit that the last release reports.
-const RELEASED_VERSION: &str = "0.4.0 (a9738799)";
-/// The setting that holds the last release's feature level.
-const HOLD: (&str, &str) = ("cluster.max_feature_level", "9");
+const RELEASED_VERSION: &str = "0.5.0 (c4fc164c)";
+/// The last release's feature level.
+const RELEASED_LEVEL: u16 = 9;
+/// The setting that holds a feature level.
+const HOLD: &str = "cluster.max_feature_level";
 
 /// Maps a program name to the executable of one version.
 type Version = fn(&str) -> PathBuf;
 const CURRENT: Version = programs::path;
 const RELEASED: Version =
     |name| PathBuf::from(std::env::var_os("SCATTER_RELEASED").expect("run `make upgrade-test`")).join(name);
+
+fn current_level() -> u16 {
+    scatter_core::Config::default().feature_level.0
+}
 
 /// A background client that increments counters in all groups, through two gateways in turn.
 struct Transactions {
@@ -235,7 +240,10 @@ impl Upgrade {
             let report: Value = serde_json::from_slice(&run.stdout).expect("JSON");
             assert!(!report["findings"].to_string().contains("mixed_releases"), "a mix fails doctor: {report}");
             report["notes"].as_array().into_iter().flatten().any(|note| {
-                note["what"][0] == released && note["what"][1].as_str().is_some_and(|line| line.starts_with(current))
+                let lines = note["what"].as_array().map_or(&[][..], Vec::as_slice);
+                let is_current =
+                    |line: &Value| *line != released && line.as_str().is_some_and(|it| it.starts_with(current));
+                lines.iter().any(|line| *line == released) && lines.iter().any(is_current)
             })
         });
     }
@@ -254,6 +262,18 @@ impl Upgrade {
         wait::until_true("a mark", || {
             Request::new("POST", "/v1/marks").call(self.current_gateway).is_ok_and(|it| it.status == 201)
         });
+    }
+
+    /// Checks that the last release rejects a store of the new feature level, and leaves it intact.
+    fn check_late_rollback_is_rejected(&mut self) {
+        let node = &mut self.cluster.nodes[0];
+        let id = node.id();
+        assert!(node.terminate().success());
+        install(node, RELEASED);
+        node.start();
+        assert!(!node.wait().success());
+        node.wait_for_log("it has format 7");
+        start_node(node, CURRENT, &id);
     }
 
     fn check_followers_serve_reads(&self) {
@@ -365,9 +385,9 @@ fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
 /// Selects the version of a node's next start. The current version holds the feature level.
 fn install(node: &mut Member, version: Version) {
     node.set_executable(version("scatter-node"));
-    node.unset(&[HOLD.0]);
+    node.unset(&[HOLD]);
     if version("scatter-node") == CURRENT("scatter-node") {
-        node.set(HOLD.0, HOLD.1);
+        node.set(HOLD, &RELEASED_LEVEL.to_string());
     }
 }
 
@@ -398,7 +418,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_cut_has_fixed_keys();
-        upgrade.check_level_is(9);
+        upgrade.check_level_is(RELEASED_LEVEL);
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -425,23 +445,22 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.check_watches_and_sessions_work();
 
     // The level is held, so the last release can still replay a node's log and serve its data.
-    upgrade.check_level_is(9);
+    upgrade.check_level_is(RELEASED_LEVEL);
     upgrade.kill_and_start(0, RELEASED);
     upgrade.kill_and_start(0, CURRENT);
 
     upgrade.cluster.nodes.iter_mut().for_each(Member::kill);
-    upgrade.cluster.nodes.iter_mut().for_each(|node| node.unset(&[HOLD.0]));
+    upgrade.cluster.nodes.iter_mut().for_each(|node| node.unset(&[HOLD]));
     upgrade.cluster.start_nodes();
     upgrade.cluster.wait_ready();
     upgrade.lead_from(2);
 
     // The releases have applied the same entries on different nodes, and must have produced the same state.
     upgrade.operator.wait_for_agreement();
-    upgrade.check_level_is(9);
+    upgrade.check_level_is(current_level());
     upgrade.check_watches_and_sessions_work();
     upgrade.check_release_meets_metadata();
-    // Both releases have the same feature level and store format, so a finished upgrade can be rolled back too.
-    upgrade.kill_and_start(1, RELEASED);
+    upgrade.check_late_rollback_is_rejected();
     upgrade.operator.wait_for_agreement();
     // The last release has recorded this idempotency key, so the counters must not change.
     increment_counters(upgrade.current_gateway, "total-", "total-0");
@@ -477,11 +496,7 @@ fn short_lived_nodes_of_both_releases_repair_and_demote() {
     // Only a refused connection counts as a death.
     let settings = [("policy.short_lived_nodes", "true"), ("gossip.suspect_for_ms", "300000")];
     let mut cluster = Cluster::prepare(5, &settings);
-    for node in &mut cluster.nodes[3..] {
-        node.set_executable(RELEASED("scatter-node"));
-        // Demotions need level 9.
-        node.set(HOLD.0, "8");
-    }
+    cluster.nodes[3..].iter_mut().for_each(|node| node.set_executable(RELEASED("scatter-node")));
     cluster.start_nodes();
     cluster.wait_ready();
     // A copy of these values has several chunks.
@@ -502,19 +517,10 @@ fn short_lived_nodes_of_both_releases_repair_and_demote() {
     }
     cluster.wait_ready();
     wait_until_running_nodes_vote(&cluster);
-    assert_eq!(replica(&cluster.nodes[0])["feature_level"], 8);
-    assert!(!cluster.nodes.iter().any(|node| node.output().contains("action=Demote")));
+    // No node holds the level, so only the nodes of the last release keep it down.
+    assert_eq!(replica(&cluster.nodes[0])["feature_level"], RELEASED_LEVEL);
 
-    // Node 5 keeps the last release, so the voters that remain after the demotions run both releases.
-    for node in &mut cluster.nodes[3..5] {
-        assert!(node.terminate().success(), "{} did not shut down cleanly", node.name);
-        node.set_executable(CURRENT("scatter-node"));
-        node.unset(&[HOLD.0]);
-        node.start();
-        node.wait_ready();
-    }
-    wait::until_true("the feature level rises", || replica(&cluster.nodes[6])["feature_level"] == 9);
-    wait_until_running_nodes_vote(&cluster);
+    // The voters that remain after these demotions run both releases.
     cluster.nodes[3..5].iter_mut().for_each(Member::kill);
     wait_until_running_nodes_vote(&cluster);
     assert!(cluster.nodes.iter().any(|node| node.output().contains("action=Demote")));

@@ -106,7 +106,6 @@ pub(super) fn audit_and_history_explain_each_change(rig: &Rig) {
 }
 
 pub(super) fn only_readers_see_a_hot_key(rig: &Rig) {
-    // Only a leader of the current release samples keys.
     let leader = rig.cluster.nodes[0].id();
     let load = rig.command("shop", "bench -c 32 -d 10m -k 1 -r 100 --prefix ns-shop/favourite");
     let _load = Process::start("load", load, &rig.cluster.dir().join("load.log"));

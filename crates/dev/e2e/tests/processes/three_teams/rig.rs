@@ -103,15 +103,8 @@ impl Rig {
             port
         });
         if let Some(released) = released {
-            // These nodes keep the file that they had before the upgrade.
             security.recreate_auth_file(&released.join("scatterctl"));
-            let file = security.read("auth.toml");
-            security.write("released.toml", &file);
-            security.write("auth.toml", &file.replace("[role.operator]\n", "[role.operator]\nsessions = true\n"));
-            for node in &mut cluster.nodes[1..] {
-                node.set_executable(released.join("scatter-node"));
-                node.set("auth.file", &security.path("released.toml").display().to_string());
-            }
+            cluster.nodes[1..].iter_mut().for_each(|node| node.set_executable(released.join("scatter-node")));
         }
         security.call_as_operator(&mut cluster);
         http::set_default_credentials(second_gateway.http, security.operator());
