@@ -70,7 +70,7 @@ pub(crate) fn to_problem(error: AdminError, dry_run: bool) -> Problem {
         AdminError::Refused { reason } => {
             let kind = match reason {
                 Reason::Conflict(_) | Reason::Gone { .. } => Kind::Conflict,
-                Reason::Malformed(_) if reason.forbidden().is_some() => Kind::Forbidden,
+                Reason::Forbidden(_) => Kind::Forbidden,
                 Reason::Malformed(_) => Kind::Malformed,
                 Reason::TooLarge { .. } => Kind::TooLarge,
                 Reason::Deadline => Kind::DeadlineExceeded,

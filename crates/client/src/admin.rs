@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::error::{AdminError, Reason};
 use crate::reshape::{MembersOptions, ReshapeOptions, shift};
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
-use crate::shared::NO_FORWARDING;
+use crate::shared::NO_FLOW;
 use crate::work::AdminWork;
 use scatter_protocol::ops::RecoveryOrder;
 use scatter_protocol::ring::Position;
@@ -251,7 +251,7 @@ impl Client {
                 let reason = Reason::Unavailable(format!("node {node} runs a release without this request"));
                 return Err(AdminError::Refused { reason });
             }
-            match connection.request(body, u32::MAX, NO_FORWARDING).await {
+            match connection.request(body, u32::MAX, NO_FLOW).await {
                 Ok(ReplyBody::Administered { json }) => Ok(json),
                 Ok(ReplyBody::Refused { refusal: Refusal::Unknown, .. }) => {
                     Err(AdminError::Unknown { reason: rejection_reason(Refusal::Unknown) })
@@ -275,11 +275,11 @@ impl Client {
 fn rejection_reason(refusal: Refusal) -> Reason {
     match refusal {
         Refusal::Unavailable { text } => Reason::Unavailable(text),
-        Refusal::Malformed { text } => Reason::Malformed(text),
+        Refusal::Malformed { text } => Reason::malformed_or_forbidden(&text),
         Refusal::Conflict { text } => Reason::Conflict(text),
         Refusal::DiskFull => Reason::DiskFull,
         // The node is busy with another operation, so a retry may succeed.
-        Refusal::Sealed => Reason::Sealed { retry_after: Duration::ZERO },
+        Refusal::Sealed => Reason::sealed(Duration::ZERO),
         other => Reason::Unavailable(format!("the request was rejected: {other:?}")),
     }
 }

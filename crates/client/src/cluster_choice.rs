@@ -9,7 +9,7 @@
 //!    they could change the result, and for at most [`MAX_SEED_WAIT`] if they are near. Without a majority, it uses no
 //!    cluster.
 
-use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING};
+use crate::shared::{DESCRIBE_TIMEOUT, NO_FLOW};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -167,7 +167,7 @@ impl ClusterChoice {
         }
         // The node may have joined a cluster since the handshake.
         let budget_ms = u32::try_from(DESCRIBE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
-        let reply = connection.request(ClientBody::Describe, budget_ms, NO_FORWARDING).await.ok()?;
+        let reply = connection.request(ClientBody::Describe, budget_ms, NO_FLOW).await.ok()?;
         let ReplyBody::Description { description } = reply else { return None };
         Some((identity.node, description.cluster?))
     }

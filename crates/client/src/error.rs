@@ -3,9 +3,8 @@
 use crate::client::SHED_RETRY_AFTER;
 use scatter_protocol::admission::Limiter;
 use scatter_protocol::types::{GroupId, Version};
+use scatter_wire::FORBIDDEN;
 use std::time::Duration;
-
-const NANOS_PER_MILLI: u32 = 1_000_000;
 
 /// The cause of a failure, according to the last attempt.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -19,10 +18,11 @@ pub enum Reason {
     /// The group's members could not be reached.
     #[error("no connection: {0}")]
     Unreachable(String),
-    /// The client or the node has too many requests in flight to serve this one in time. The message names the
-    /// limiter.
-    #[error("too many requests are in flight{}", limiter_of(*.retry_after).map_or("", Limiter::suffix))]
+    /// The client or the node has too many requests in flight to serve this one in time.
+    #[error("too many requests are in flight{}", .limiter.suffix())]
     Overloaded {
+        /// The limiter that has refused the request.
+        limiter: Limiter,
         /// The suggested delay before a retry.
         retry_after: Duration,
     },
@@ -30,6 +30,8 @@ pub enum Reason {
     /// or an unfinished transaction has locked the key.
     #[error("the key's range is temporarily sealed by a group operation, or a transaction has locked the key")]
     Sealed {
+        /// The limiter that has refused the request, if too many requests wait for the key.
+        limiter: Option<Limiter>,
         /// The suggested delay before a retry.
         retry_after: Duration,
     },
@@ -42,9 +44,12 @@ pub enum Reason {
     /// The request timed out while an attempt was in flight.
     #[error("the request timed out")]
     Deadline,
-    /// The request is invalid or not permitted. See [`Reason::forbidden`].
+    /// The request is invalid.
     #[error("malformed: {0}")]
     Malformed(String),
+    /// The client's certificate does not permit the request.
+    #[error("forbidden: {0}")]
+    Forbidden(String),
     /// The request exceeds a size limit.
     #[error("the request is over the limit of {limit} bytes")]
     TooLarge {
@@ -67,23 +72,41 @@ pub enum Reason {
 
 impl Reason {
     pub(crate) const fn overloaded(limiter: Limiter) -> Self {
-        Self::Overloaded { retry_after: delay_from(limiter, SHED_RETRY_AFTER) }
+        Self::Overloaded { limiter, retry_after: SHED_RETRY_AFTER }
     }
 
-    /// Returns the limiter that has refused the request. This method is not part of the stable interface.
-    #[doc(hidden)]
+    pub(crate) const fn sealed(retry_after: Duration) -> Self {
+        Self::Sealed { limiter: None, retry_after }
+    }
+
+    /// Converts the text of a `Refusal::Malformed`, which the wire protocol also uses for a lack of permission.
+    pub(crate) fn malformed_or_forbidden(text: &str) -> Self {
+        text.strip_prefix(FORBIDDEN).map_or_else(|| Self::Malformed(text.into()), |text| Self::Forbidden(text.into()))
+    }
+
+    /// Returns the limiter that has refused the request.
     #[must_use]
-    pub fn limiter(&self) -> Option<Limiter> {
+    pub const fn limiter(&self) -> Option<Limiter> {
         match self {
-            Self::Overloaded { retry_after } | Self::Sealed { retry_after } => limiter_of(*retry_after),
+            Self::Overloaded { limiter, .. } => Some(*limiter),
+            Self::Sealed { limiter, .. } => *limiter,
             _ => None,
         }
+    }
+
+    /// Returns the node's message if this is [`Reason::Forbidden`].
+    #[must_use]
+    pub fn forbidden(&self) -> Option<&str> {
+        if let Self::Forbidden(text) = self { Some(text) } else { None }
     }
 
     /// Returns true if the same request may succeed later.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        !matches!(self, Self::Malformed(_) | Self::TooLarge { .. } | Self::Conflict(_) | Self::Gone { .. })
+        !matches!(
+            self,
+            Self::Malformed(_) | Self::Forbidden(_) | Self::TooLarge { .. } | Self::Conflict(_) | Self::Gone { .. }
+        )
     }
 }
 
@@ -157,25 +180,6 @@ pub enum AdminError {
     },
 }
 
-impl Reason {
-    /// Returns the node's message if the client's certificate does not permit the request. Such errors are reported as
-    /// [`Reason::Malformed`].
-    #[must_use]
-    pub fn forbidden(&self) -> Option<&str> {
-        if let Self::Malformed(text) = self { text.strip_prefix(scatter_wire::FORBIDDEN) } else { None }
-    }
-}
-
-/// Rounds a delay to milliseconds, and stores the limiter in its nanoseconds. A further field in [`Reason`] would break
-/// programs that match on it, and the limiter has to travel with the error, which several requests may share.
-pub(crate) const fn delay_from(limiter: Limiter, delay: Duration) -> Duration {
-    Duration::new(delay.as_secs(), delay.subsec_millis() * NANOS_PER_MILLI + limiter as u32 + 1)
-}
-
-fn limiter_of(delay: Duration) -> Option<Limiter> {
-    Limiter::ALL.get((delay.subsec_nanos() % NANOS_PER_MILLI).checked_sub(1)? as usize).copied()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,6 +191,5 @@ mod tests {
             assert_eq!(reason.limiter(), Some(limiter));
             assert!(reason.to_string().ends_with(limiter.suffix()), "{reason}");
         }
-        assert_eq!(Reason::Overloaded { retry_after: SHED_RETRY_AFTER }.limiter(), None);
     }
 }

@@ -87,6 +87,7 @@ pub use metrics::{ClientMetrics, MOST_HOPS};
 pub use requests::{BatchWritten, Deleted, ReadOptions, ReadReply, Served, WriteOptions, WriteReply, Written};
 pub use reshape::{MembersOptions, ReshapeOptions};
 pub use scan::{PageReply, ScanInterrupted, ScanOptions};
+pub use scatter_protocol::admission::Limiter;
 #[doc(inline)]
 pub use scatter_protocol::attempts;
 pub use scatter_protocol::attributes::{Attributes, MAX_META_BYTES};

@@ -29,8 +29,8 @@ use std::time::Duration;
 /// The minimum timeout for a describe or locate request, and for connecting before such a request.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The value of the `hops` field for a request that belongs to no user's flow.
-pub(crate) const NO_FORWARDING: u8 = u8::MAX;
+/// The value of the `flow` field for a request that belongs to no user's flow.
+pub(crate) const NO_FLOW: u8 = u8::MAX;
 
 /// The state shared by all clones of a client.
 #[derive(Debug)]
@@ -228,7 +228,7 @@ impl Shared {
             self.nodes.drop_closed(node);
             NodeError::Failed(error.to_string())
         };
-        match connection.call(body, budget_ms, NO_FORWARDING).map_err(failed)?.within(timeout).await {
+        match connection.call(body, budget_ms, NO_FLOW).map_err(failed)?.within(timeout).await {
             Ok(reply) => reply.map_err(failed),
             Err(limit) => Err(NodeError::Failed(format!("no answer within {} ms", limit.as_millis()))),
         }

@@ -10,7 +10,7 @@ use crate::error::{ReadError, Reason, WriteError};
 use crate::limits::{InFlightPermit, backoff};
 use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, put};
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
-use crate::shared::NO_FORWARDING;
+use crate::shared::NO_FLOW;
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
 use scatter_protocol::admission::Limiter;
@@ -248,7 +248,7 @@ impl Drop for PollLoop<'_> {
 }
 
 fn leave(connection: &Connection, waiter: u64) {
-    drop(connection.call(ClientBody::Leave { waiter }, 0, NO_FORWARDING));
+    drop(connection.call(ClientBody::Leave { waiter }, 0, NO_FLOW));
 }
 
 struct WaitWork<'a> {

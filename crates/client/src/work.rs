@@ -203,7 +203,7 @@ impl Work for WriteWork {
         };
         match (self.attempts.ended(answer), served) {
             (Step::Again, _) if left_window && self.give_up() == Certainty::NotApplied => {
-                let reason = Reason::Sealed { retry_after: SHED_RETRY_AFTER };
+                let reason = Reason::sealed(SHED_RETRY_AFTER);
                 NextStep::Failed(Failure { certainty: Certainty::NotApplied, reason })
             }
             (Step::Again, _) => NextStep::Retry,

@@ -412,11 +412,11 @@ pub const fn epoch(epoch: scatter_client::Epoch) -> Epoch {
 
 /// Returns the API error for a request that was definitely not applied.
 fn refused(reason: ClientReason) -> Failure {
-    if let Some(text) = reason.forbidden() {
-        return Failure::rejected(Reason::Forbidden, format!("a node denied this server's request: {text}"));
-    }
     let (text, limiter) = (reason.to_string(), reason.limiter());
     let (kind, retry_after) = match reason {
+        ClientReason::Forbidden(text) => {
+            return Failure::rejected(Reason::Forbidden, format!("a node denied this server's request: {text}"));
+        }
         ClientReason::Unavailable(text) if text == IDEMPOTENCY_FULL => {
             return Failure::limited(Reason::Overloaded, Limiter::IdempotencyKeys, text);
         }
@@ -425,8 +425,8 @@ fn refused(reason: ClientReason) -> Failure {
         | ClientReason::Unreachable(_)
         | ClientReason::Unavailable(_)
         | ClientReason::Forgotten => (Reason::Unavailable, None),
-        ClientReason::Sealed { retry_after } => (Reason::Unavailable, Some(retry_after)),
-        ClientReason::Overloaded { retry_after } => (Reason::Overloaded, Some(retry_after)),
+        ClientReason::Sealed { retry_after, .. } => (Reason::Unavailable, Some(retry_after)),
+        ClientReason::Overloaded { retry_after, .. } => (Reason::Overloaded, Some(retry_after)),
         ClientReason::DiskFull => (Reason::StorageFull, None),
         ClientReason::Deadline => (Reason::Deadline, None),
         ClientReason::Malformed(_) => (Reason::Malformed, None),

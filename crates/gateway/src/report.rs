@@ -1,6 +1,6 @@
 //! Leaves the gateway's report with a node, where the admin server finds it. A cluster has no list of its gateways.
 
-use scatter_client::{AdminError, Client};
+use scatter_client::{AdminError, Client, Reason};
 use scatter_protocol::types::NodeId;
 use scatter_service::security::host_name;
 use scatter_service::{Address, SecurityContext};
@@ -28,7 +28,7 @@ pub(crate) async fn keep_reporting(client: Client, guard: SecurityContext, liste
             let report = guard.report(name.clone()).into_line(Client::MAX_REPORT_BYTES);
             match client.leave_report(*node, name.clone(), report, TIMEOUT).await {
                 Ok(()) => pause = INTERVAL,
-                Err(AdminError::Refused { reason }) if reason.forbidden().is_some() => pause = FORBIDDEN_INTERVAL,
+                Err(AdminError::Refused { reason: Reason::Forbidden(_) }) => pause = FORBIDDEN_INTERVAL,
                 Err(_) => turn += 1,
             }
         }

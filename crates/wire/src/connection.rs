@@ -116,7 +116,7 @@ pub trait LocalNode: std::fmt::Debug + Send + Sync + 'static {
     /// Handles a request. The reply may be sent from any thread. Dropping `reply` reports an unknown outcome.
     fn serve(&self, body: ClientBody, budget_ms: u32, reply: LocalReply);
 
-    /// Like [`Self::serve`], for a node that distinguishes [flows](ClientRequest::hops).
+    /// Like [`Self::serve`], for a node that distinguishes [flows](ClientRequest::flow).
     fn serve_flow(&self, body: ClientBody, budget_ms: u32, _flow: u8, reply: LocalReply) {
         self.serve(body, budget_ms, reply);
     }
@@ -338,28 +338,28 @@ impl Connection {
         }
     }
 
-    /// Sends a request. See [`ClientRequest`] for `budget_ms` and `hops`.
+    /// Sends a request. See [`ClientRequest`] for `budget_ms` and `flow`.
     ///
     /// The connection does not enforce `budget_ms`. A caller that times out drops the [`Call`], and a late reply is
     /// ignored.
-    pub fn call(&self, body: ClientBody, budget_ms: u32, hops: u8) -> Result<Call, CallError> {
+    pub fn call(&self, body: ClientBody, budget_ms: u32, flow: u8) -> Result<Call, CallError> {
         match &self.transport {
             Transport::Remote(handle) => {
                 let frames = handle.shared.frames.load(Ordering::Relaxed);
-                let (ticket, receiver) = handle.shared.start(body, budget_ms, hops)?;
+                let (ticket, receiver) = handle.shared.start(body, budget_ms, flow)?;
                 Ok(Call { remote: Some((Arc::clone(&handle.shared), ticket)), receiver, frames })
             }
             Transport::Local(node) => {
                 let (reply, receiver) = oneshot::channel();
-                node.serve_flow(body, budget_ms, hops, reply);
+                node.serve_flow(body, budget_ms, flow, reply);
                 Ok(Call { remote: None, receiver, frames: 0 })
             }
         }
     }
 
     /// Sends a request like [`Connection::call`] and waits for the reply.
-    pub async fn request(&self, body: ClientBody, budget_ms: u32, hops: u8) -> Result<ReplyBody, CallError> {
-        self.call(body, budget_ms, hops)?.await
+    pub async fn request(&self, body: ClientBody, budget_ms: u32, flow: u8) -> Result<ReplyBody, CallError> {
+        self.call(body, budget_ms, flow)?.await
     }
 }
 
@@ -413,7 +413,7 @@ impl Shared {
         &self,
         body: ClientBody,
         budget_ms: u32,
-        hops: u8,
+        flow: u8,
     ) -> Result<(Ticket, oneshot::Receiver<Result<ReplyBody, CallError>>), CallError> {
         let mut state = self.state.lock();
         let state = &mut *state;
@@ -433,7 +433,7 @@ impl Shared {
         state.peak_in_flight =
             if state.waiters.len() == 0 { 1 } else { state.peak_in_flight.max(state.waiters.len() + 1) };
         let ticket = state.waiters.insert(state.appended + 1, sender);
-        if let Err(error) = state.batch.push(&ClientRequest { id: ticket.id(), budget_ms, hops, body }) {
+        if let Err(error) = state.batch.push(&ClientRequest { id: ticket.id(), budget_ms, flow, body }) {
             state.waiters.remove(ticket);
             return Err(match error {
                 FrameError::TooLong { length, limit } => CallError::TooLarge { length, limit },

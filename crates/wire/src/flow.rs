@@ -1,4 +1,4 @@
-//! The values of [`ClientRequest::hops`](crate::ClientRequest::hops), which identify a flow within a connection.
+//! The values of [`ClientRequest::flow`](crate::ClientRequest::flow), which identify a flow within a connection.
 
 use std::ops::Range;
 

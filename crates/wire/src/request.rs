@@ -27,13 +27,13 @@ pub struct ClientRequest {
     /// this time.
     pub budget_ms: u32,
     /// The request's flow: a hash of the user for whom a gateway sends it. A busy node serves the flows of all
-    /// connections equally. Releases up to 0.2.0 send a constant and ignore the field, whose name is historical.
-    pub hops: u8,
+    /// connections equally.
+    pub flow: u8,
     /// The content of the request.
     pub body: ClientBody,
 }
 
-codec_struct!(ClientRequest { id, budget_ms, hops, body });
+codec_struct!(ClientRequest { id, budget_ms, flow, body });
 
 /// The content of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -261,11 +261,11 @@ fn request() -> impl Strategy<Value = ClientRequest> {
         admin().prop_map(|request| ClientBody::Administer { request }),
         boundary().prop_map(|position| ClientBody::Locate { position }),
     ];
-    (any::<(u64, u32, u8)>(), option::of(trace()), body).prop_map(|((id, budget_ms, hops), trace, body)| {
+    (any::<(u64, u32, u8)>(), option::of(trace()), body).prop_map(|((id, budget_ms, flow), trace, body)| {
         ClientRequest {
             id: RequestId(id),
             budget_ms,
-            hops,
+            flow,
             body: match trace {
                 Some(trace) => ClientBody::Traced { request: Box::new(Traced { trace, body }) },
                 None => body,

@@ -4,7 +4,7 @@ use super::CutError;
 use crate::client::Client;
 use crate::error::Reason;
 use crate::limits::backoff;
-use crate::shared::NO_FORWARDING;
+use crate::shared::NO_FLOW;
 use crate::survey::Survey;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -145,7 +145,7 @@ impl Client {
         if !connection.supports_version(body.since()) {
             return Err(Miss::Gone);
         }
-        let call = connection.call(body, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX), NO_FORWARDING);
+        let call = connection.call(body, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX), NO_FLOW);
         let reply =
             call.map_err(|error| unreachable(error.to_string()))?.within(limit).await.map_err(|_| Miss::Silent)?;
         Err(Miss::Failed(match reply.map_err(|error| unreachable(error.to_string()))? {
@@ -156,7 +156,7 @@ impl Client {
                 Reason::Unavailable(format!("node {node} has not caught up with the cut yet"))
             }
             ReplyBody::Refused { refusal, retry_after_ms, .. } => match refusal {
-                Refusal::Malformed { text } => Reason::Malformed(text),
+                Refusal::Malformed { text } => Reason::malformed_or_forbidden(&text),
                 Refusal::Unavailable { text } => Reason::Unavailable(text),
                 Refusal::Overloaded if retry_after_ms == 0 => Reason::overloaded(Limiter::NodeQueues),
                 Refusal::Overloaded => Reason::overloaded(Limiter::NodeAdmission),

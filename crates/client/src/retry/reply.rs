@@ -4,7 +4,7 @@
 use super::{ReplicaChoice, RetryLoop, RetryTiming, RoutingKey, Target};
 use crate::attempts::Certainty;
 use crate::client::SHED_RETRY_AFTER;
-use crate::error::{Reason, delay_from};
+use crate::error::Reason;
 use crate::search::Suspect;
 use crate::work::{AttemptResult, NextStep, Work};
 use scatter_protocol::admission::Limiter;
@@ -78,12 +78,12 @@ impl<W: Work> RetryLoop<'_, W> {
         let is_sealed = matches!(ended, AttemptResult::Refused(Refusal::Sealed));
         match self.work.ended(ended) {
             NextStep::Retry if is_sealed && self.is_too_late_to_wait(target) => {
-                NextStep::Failed(self.failure(Reason::Sealed { retry_after: SHED_RETRY_AFTER }))
+                NextStep::Failed(self.failure(Reason::sealed(SHED_RETRY_AFTER)))
             }
             NextStep::Retry if is_sealed && self.begun.elapsed() >= SEALED_SHEDDING_AGE && self.may_shed() => {
                 self.shared.metrics.shed.add();
-                let retry_after = delay_from(Limiter::LockedKeys, SHED_RETRY_AFTER);
-                NextStep::Failed(self.failure(Reason::Sealed { retry_after }))
+                let reason = Reason::Sealed { limiter: Some(Limiter::LockedKeys), retry_after: SHED_RETRY_AFTER };
+                NextStep::Failed(self.failure(reason))
             }
             NextStep::Retry => {
                 self.schedule_retry(timing);
@@ -216,13 +216,13 @@ impl<W: Work> RetryLoop<'_, W> {
             Refusal::Overloaded => RetryTiming::Shed(Limiter::NodeAdmission, retry_after),
             Refusal::Sealed => {
                 self.shared.metrics.sealed.add();
-                self.last_error = Some(Reason::Sealed { retry_after });
+                self.last_error = Some(Reason::sealed(retry_after));
                 RetryTiming::After(retry_after)
             }
             Refusal::Deadline | Refusal::Unknown => RetryTiming::After(retry_after),
             Refusal::DiskFull => RetryTiming::GiveUp(Reason::DiskFull),
             Refusal::IdempotencyFull => RetryTiming::GiveUp(Reason::Unavailable(IDEMPOTENCY_FULL.into())),
-            Refusal::Malformed { text } => RetryTiming::GiveUp(Reason::Malformed(text.clone())),
+            Refusal::Malformed { text } => RetryTiming::GiveUp(Reason::malformed_or_forbidden(text)),
             Refusal::TooLarge { limit } => RetryTiming::GiveUp(Reason::TooLarge { limit: *limit }),
             Refusal::Conflict { text } => RetryTiming::GiveUp(Reason::Conflict(text.clone())),
         }
@@ -248,13 +248,13 @@ impl<W: Work> RetryLoop<'_, W> {
             return self.on_overloaded(limiter, retry_after);
         }
         self.shared.metrics.shed.add();
-        RetryTiming::GiveUp(Reason::Overloaded { retry_after: delay_from(limiter, retry_after) })
+        RetryTiming::GiveUp(Reason::Overloaded { limiter, retry_after })
     }
 
     /// Handles a request that has met a fixed limit, which is often reached only briefly.
     pub(super) fn on_overloaded(&mut self, limiter: Limiter, retry_after: Duration) -> RetryTiming {
         self.overloaded += 1;
-        let reason = Reason::Overloaded { retry_after: delay_from(limiter, retry_after.max(SHED_RETRY_AFTER)) };
+        let reason = Reason::Overloaded { limiter, retry_after: retry_after.max(SHED_RETRY_AFTER) };
         if !self.work.outlasts_overload() && (self.overloaded > MAX_OVERLOAD_RETRIES || !self.shared.budget.spend()) {
             self.shared.metrics.budget_exhausted.add();
             return RetryTiming::GiveUp(reason);

@@ -61,7 +61,7 @@ impl SessionError {
             TxnError::SessionNotFound => Self::NotFound,
             TxnError::SessionLimit(limit) => Self::Limit(limit),
             TxnError::Unsupported => Self::Unsupported,
-            TxnError::Conflict => Self::refused(Reason::Sealed { retry_after: SHED_RETRY_AFTER }),
+            TxnError::Conflict => Self::refused(Reason::sealed(SHED_RETRY_AFTER)),
             TxnError::NotApplied { reason } => Self::NotApplied { reason },
             TxnError::Unknown { reason } => Self::Unknown { reason },
             TxnError::Invalid(_) | TxnError::Operation { .. } | TxnError::IdempotencyMismatch => Self::malformed(error),

@@ -5,7 +5,7 @@ use crate::attempts::Certainty;
 use crate::client::Client;
 use crate::fair_semaphore::Permit;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
-use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING, Shared};
+use crate::shared::{DESCRIBE_TIMEOUT, NO_FLOW, Shared};
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use scatter_protocol::admission::{Demand, Waiting};
 use scatter_protocol::codec::{Decode as _, Encode as _};
@@ -94,7 +94,7 @@ impl Shared {
             let (nodes, body) = (&shared.nodes, &ClientBody::Subscribe { subscription: Box::new(subscription) });
             let sends = route.configuration.members.iter().map(|member| async move {
                 if let Some(connection) = nodes.connect(member.node).await.ok().filter(|it| it.supports(body)) {
-                    drop(connection.call(body.clone(), TIMEOUT.as_millis() as u32, NO_FORWARDING));
+                    drop(connection.call(body.clone(), TIMEOUT.as_millis() as u32, NO_FLOW));
                 }
             });
             futures::future::join_all(sends).await;
@@ -140,7 +140,7 @@ impl Client {
         if !connection.supports(&body) {
             return Some(HistoryPage::default());
         }
-        match connection.call(body, FETCH_TIMEOUT.as_millis() as u32, NO_FORWARDING).ok()?.within(TIMEOUT).await {
+        match connection.call(body, FETCH_TIMEOUT.as_millis() as u32, NO_FLOW).ok()?.within(TIMEOUT).await {
             Ok(Ok(ReplyBody::WatchHistory { page })) => Some(*page),
             _ => None,
         }

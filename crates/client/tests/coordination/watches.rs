@@ -144,6 +144,7 @@ async fn only_permanent_errors_end_a_watch() {
     assert_eq!(watch(&client, Start::State).next().await.unwrap().err(), Some(WatchFailure::Unsupported));
     node.inject(|_, _| Some(Fault::Reject(Refusal::Malformed { text: format!("{FORBIDDEN}no") })));
     let Some(Err(WatchFailure::Rejected { reason })) = events.next().await else { panic!("expected a rejection") };
+    assert_eq!(reason, scatter_client::Reason::Forbidden("no".into()));
     assert_eq!(reason.forbidden(), Some("no"));
     assert!(events.next().await.is_none());
     node.heal();

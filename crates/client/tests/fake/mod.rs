@@ -735,7 +735,7 @@ impl LocalNode for InProcessNode {
 
     fn serve(&self, body: ClientBody, budget_ms: u32, reply: LocalReply) {
         *self.writes.lock() += usize::from(matches!(body, ClientBody::Write { .. }));
-        let request = ClientRequest { id: RequestId(1), budget_ms, hops: 0, body };
+        let request = ClientRequest { id: RequestId(1), budget_ms, flow: 0, body };
         if let Some(answer) = self.cluster.answer(self.identity.node, &self.identity.peer_address, &request) {
             drop(reply.send(Ok(answer)));
         }

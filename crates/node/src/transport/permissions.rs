@@ -28,7 +28,7 @@ pub struct PeerPortRequest(pub ClientRequest);
 
 impl RequiresPermissions for PeerPortRequest {
     fn check_permissions<E>(&self, mut need: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let ClientRequest { id: _, budget_ms: _, hops: _, body } = &self.0;
+        let ClientRequest { id: _, budget_ms: _, flow: _, body } = &self.0;
         needs(body, &mut need)
     }
 }

@@ -365,8 +365,8 @@ impl Client {
                 id: request.id,
                 weight,
                 origin: Origin {
-                    flow: self.first_flow + u64::from(request.hops),
-                    is_job: scatter_wire::flow::is_job(request.hops, self.version),
+                    flow: self.first_flow + u64::from(request.flow),
+                    is_job: scatter_wire::flow::is_job(request.flow, self.version),
                     deadline,
                     rounds: 1,
                 },

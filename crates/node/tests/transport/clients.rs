@@ -392,7 +392,7 @@ fn a_small_host_serves_clients_on_the_event_loop() {
 async fn send_writes(stream: &mut TcpStream, ids: &[RequestId]) {
     let mut batch = FrameBatch::new(1 << 10);
     for &id in ids {
-        batch.push(&ClientRequest { id, budget_ms: 1000, hops: 0, body: write("") }).expect("fits");
+        batch.push(&ClientRequest { id, budget_ms: 1000, flow: 0, body: write("") }).expect("fits");
     }
     stream.write_all(&batch.take()).await.expect("written");
 }

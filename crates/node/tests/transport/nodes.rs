@@ -92,7 +92,7 @@ pub(crate) fn payload(number: u32, length: usize) -> Frame {
 /// Returns a write of `length` bytes, which the mock service echoes.
 pub(crate) fn bytes(id: u64, length: usize) -> ClientRequest {
     let command = Bytes::from(vec![b'y'; length]);
-    ClientRequest { id: RequestId(id), budget_ms: 1000, hops: 0, body: ClientBody::Write { command } }
+    ClientRequest { id: RequestId(id), budget_ms: 1000, flow: 0, body: ClientBody::Write { command } }
 }
 
 /// Replies to a write request with the command bytes from that request.

@@ -56,7 +56,7 @@ impl Shared {
                 let position = Boundary::new(Position::first()).expect("the first position is short");
                 let body = ClientBody::Locate { position };
                 // The ping is smaller than any usable frame limit.
-                drop(state.batch.push(&ClientRequest { id: HEARTBEAT_ID, budget_ms: u32::MAX, hops: 0, body }));
+                drop(state.batch.push(&ClientRequest { id: HEARTBEAT_ID, budget_ms: u32::MAX, flow: 0, body }));
                 self.wake.notify_one();
             }
         }

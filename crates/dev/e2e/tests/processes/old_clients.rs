@@ -15,7 +15,7 @@ fn call(cluster: &Cluster, highest: u16, body: ClientBody) -> ReplyBody {
     let mut stream = TcpStream::connect(text(&cluster.nodes[0].status()["node"]["peer"])).expect("a connection");
     let cluster_name = scatter_wire::ConnectionOptions::default().cluster_name;
     let hello = Frame::encode(&Hello::Client { cluster_name, agent: "test".into() }).to_bytes();
-    let request = Frame::encode(&ClientRequest { id: RequestId(1), budget_ms: 60_000, hops: 0, body }).to_bytes();
+    let request = Frame::encode(&ClientRequest { id: RequestId(1), budget_ms: 60_000, flow: 0, body }).to_bytes();
     stream.write_all(&[&Versions { lowest: 1, highest }.preamble()[..], &hello, &request].concat()).expect("written");
     stream.read_exact(&mut [0; PREAMBLE_BYTES]).expect("a preamble");
     let [_welcome, frame] = [[0; 4]; 2].map(|mut length| {
