@@ -39,7 +39,8 @@ enter() {
     local name=$1 settings
     shift
     mapfile -t settings <"$roots/$name.env"
-    exec env -i "${settings[@]}" "${extra_env[@]}" chroot --userspec=65532:65532 --groups= "$roots/$name" "$name" "$@"
+    exec "${wrapper[@]}" env -i "${settings[@]}" "${extra_env[@]}" \
+        chroot --userspec=65532:65532 --groups= "$roots/$name" "$name" "$@"
 }
 
 # Waits until the program passes its readiness check.
@@ -54,7 +55,7 @@ wait_ready() {
 
 # Starts a cluster from the images, then writes and reads a key. Runs in private namespaces.
 make_cluster() {
-    local name extra_env=() pids=() pid output
+    local name extra_env=() wrapper=() pids=() pid output
     ip link set lo up
     for name in "${images[@]}"; do
         mount --bind "$roots/$name" "$roots/$name"
@@ -70,6 +71,10 @@ make_cluster() {
     [ "$(wc -l <<<"$output")" = 1 ] || fail "--check without a node printed more than one line: $output"
     for name in scatter-node scatter-gateway scatter-admin; do
         extra_env=(SCATTER_CLUSTER__SEEDS=127.0.0.1:7000)
+        output=$(wrapper=(timeout "$limit") && enter "$name" 2>&1) || true
+        [[ $output == *"refusing to listen beyond loopback"* ]] \
+            || fail "$name did not refuse to start without security settings: $output"
+        extra_env+=(SCATTER_TLS__PEERS=off SCATTER_TLS__HTTP=off SCATTER_AUTH__MODE=off)
         [ "$name" != scatter-node ] || extra_env+=(SCATTER_CLUSTER__FOUNDERS=127.0.0.1:7000)
         (enter "$name") >"$roots/$name.log" 2>&1 &
         pids+=($!)

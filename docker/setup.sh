@@ -28,6 +28,9 @@ find_mode() {
         echo "$SECURITY"
     elif [ -f /files/node/settings.toml ]; then
         sed -n 's/^http = "\(.*\)"$/\1/p' /files/node/settings.toml
+    elif [ -n "$(find /data -mindepth 2 -maxdepth 2 -name secured -print -quit)" ]; then
+        # The settings are gone, but a node has recorded that its data was secured.
+        echo require
     elif [ -n "$(find /data -mindepth 2 -print -quit)" ]; then
         # The data is from a release without security, so its clients have no tokens.
         echo off

@@ -258,7 +258,8 @@ upgrade_keeps_security_off() {
     install_on 3 released
     on 3 rm -rf /etc/scatter/{node,gateway,admin}.env /etc/scatter/security /etc/scatter/authority
     founders='["127.0.0.3:7000"]' configure 3
-    on 3 sh -c "echo 'name = \"alone\"' >>/etc/scatter/node.toml"
+    # The Consul port is beyond loopback, so the new program starts only if the upgrade writes its modes.
+    printf '%s\n' 'name = "alone"' '[consul]' 'listen = "0.0.0.0:8600"' | on 3 sh -c 'cat >>/etc/scatter/node.toml'
     on 3 systemctl enable --quiet --now scatter-node
     access=(SCATTER_GATEWAY=http://127.0.0.3:7100)
     until_true "the key is written" on 3 sh -c 'scatterctl put greeting hello >/dev/null'

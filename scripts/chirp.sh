@@ -12,6 +12,7 @@ lock=${RUN_DATA:-data}/run.lock
 offset=${RUN_PORT_OFFSET:-0}
 [ -x "$chirp" ] || fail "$chirp is missing; build it with: make chirp"
 [ "${SECURE:-0}" = 0 ] || fail "Chirp does not support SECURE=1"
+[ ! -e "${RUN_DATA:-data}/security" ] || fail "Chirp does not support a secured cluster; choose another RUN_DATA"
 
 stop() {
     trap '' INT TERM HUP

@@ -197,11 +197,23 @@ check_follower() {
     say "one profile started the continuous backup"
 }
 
-upgrade_unprotected() {
+start_with_only_the_data() {
     quietly compose down --timeout 20
     quietly docker volume rm "$COMPOSE_PROJECT_NAME"_{authority,{node,gateway,admin,ctl,prometheus}-files}
     files=(--file docker/compose.yaml)
     start_all
+}
+
+lose_credentials() {
+    start_with_only_the_data
+    fetch_files
+    check_secured
+    say "secured data stays secured without its settings and certificates"
+}
+
+upgrade_unprotected() {
+    SECURITY=off start_all
+    start_with_only_the_data
     [[ $(docker port "$(container gateway-1)") != *8500/tcp* ]] || fail "the Consul port is published by default"
     await "a client without TLS and token reads" returns_status 200 http
     quietly compose run --rm -T ctl get greeting
@@ -253,5 +265,6 @@ cat <&"$from_checker"
 wait "$checker_pid" || fail "the clients' histories failed the check"
 checker_pid=
 check_follower
+lose_credentials
 upgrade_unprotected
 say "PASSED in $SECONDS s"

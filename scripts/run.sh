@@ -10,7 +10,8 @@
 # keys is at the gateway's /ui/. Data, logs and pid files are under data/, where run.pid belongs to the supervisor. The
 # next run reuses the data. A process that exits is reported but not restarted. Settings come from the environment:
 # SCATTER_LOG__LEVEL=debug make run.
-#   SECURE           1 enables TLS and authentication, with certificates and tokens under data/security
+#   SECURE           1 enables TLS and authentication, with certificates and tokens under data/security; later runs
+#                    on that data stay secure
 #   CONSUL           1 also serves Consul's key-value API, on the gateway's port 8500
 #   RUN_DATA         where data, logs and pids go (default: data)
 #   RUN_PORT_OFFSET  added to every port (default: 0), for a second cluster beside the first

@@ -122,12 +122,16 @@ gateway:
     enabled: true
   # An Ingress that exposes only /v1/kv, /v1/txn, /v1/watch, /v1/sessions, /v1/auth, /v1/usage and the page for keys.
   ingress:
-    # Creates the Ingress. Tokens pass through it, so configure its TLS with `merge`.
+    # Creates the Ingress. Tokens pass through it, so it needs `tlsSecret` unless `security.auth` is off.
     enabled: false
     # Ingress class.
     className: ""
     # Host names to serve. If empty, all names are served.
     hosts: []
+    # The secret with the certificate and key that the Ingress presents to clients.
+    tlsSecret: ""
+    # Accepts an Ingress without a `tls` section, for example because a load balancer in front of it ends TLS.
+    allowPlaintext: false
     # Annotations for the Ingress. The defaults stop nginx from retrying writes, from limiting the body size, and from
     # ending a long poll or a wait for a lock before `api.maximum_wait_ms`.
     annotations:

@@ -87,7 +87,13 @@ EVERYTHING_ON = {
     "annotations": {"example.com/owner": "storage"},
     "gateway": {
         "autoscaling": {"enabled": True},
-        "ingress": {"enabled": True, "className": "nginx", "hosts": ["kv.example.com", "kv.example.org"]},
+        "ingress": {
+            "enabled": True,
+            "className": "nginx",
+            "hosts": ["kv.example.com", "kv.example.org"],
+            "tlsSecret": "kv",
+            "allowPlaintext": True,
+        },
         "service": {"type": "LoadBalancer", "port": 80},
     },
     "monitoring": {
@@ -156,7 +162,7 @@ SETS = {
     "ipv6": Values(
         {
             "node": {"config": {"peer": {"listen": "[::]:7000"}, "http": {"listen": "[::]:7100"}}},
-            "gateway": {"config": {"http": {"listen": "[::]:8080"}}, "ingress": {"enabled": True}},
+            "gateway": {"config": {"http": {"listen": "[::]:8080"}}, "ingress": {"enabled": True, "tlsSecret": "kv"}},
             "admin": {"config": {"http": {"listen": "[::]:8081"}}},
         }
     ),

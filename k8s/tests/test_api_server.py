@@ -240,7 +240,7 @@ def test_upgrade_keeps_security_off_until_enabled(helm: str, server: ApiServer, 
     def peers() -> str:
         (nodes,) = namespace.get("statefulsets", APPS)
         settings = {one["name"]: one.get("value") for one in nodes["spec"]["template"]["spec"]["containers"][0]["env"]}
-        return settings.get("SCATTER_TLS__PEERS", "off")
+        return settings["SCATTER_TLS__PEERS"]
 
     def secrets() -> dict:
         found = namespace.get("secrets")

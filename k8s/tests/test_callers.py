@@ -15,6 +15,7 @@ from chart import (
     SECURED,
     SETS,
     UNPROTECTED,
+    RenderError,
     Values,
     merge_values,
     objects,
@@ -24,7 +25,10 @@ from chart import (
 )
 from test_chart import environment_of, every_set, only
 
-INGRESS_AND_MONITORS = {"gateway": {"ingress": {"enabled": True}}, "monitoring": {"serviceMonitors": {"enabled": True}}}
+INGRESS_AND_MONITORS = {
+    "gateway": {"ingress": {"enabled": True, "tlsSecret": "kv"}},
+    "monitoring": {"serviceMonitors": {"enabled": True}},
+}
 
 
 def secrets(found: list[dict]) -> dict[str, dict]:
@@ -45,6 +49,31 @@ def test_new_installation_is_secure() -> None:
     for name, token in secrets(found)["scatter-tokens"].items():
         (line,) = callers[name.removesuffix(".token")]["tokens"]
         assert line.endswith(hashlib.sha256(base64.b64decode(token)).hexdigest())
+
+
+def test_upgrade_of_an_unprotected_release_states_its_modes(tmp_path: Path) -> None:
+    """The programs refuse to start without them."""
+    found = objects_after(objects(Values(UNPROTECTED)), Values(), tmp_path)
+    for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
+        settings = environment_of(found, kind, component)
+        assert [settings[f"SCATTER_{name}"] for name in ("TLS__PEERS", "TLS__HTTP", "AUTH__MODE")] == ["off"] * 3
+
+
+def test_ingress_needs_tls_if_tokens_pass_through_it() -> None:
+    def tls(modes: dict, merge: dict | None = None, **ingress: object) -> list[dict] | None:
+        gateway = {"ingress": {"enabled": True, **ingress}, "merge": {"Ingress": {"spec": merge or {}}}}
+        return only(objects(Values({**modes, "gateway": gateway})), "Ingress", "gateway")["spec"].get("tls")
+
+    for modes in ({}, PERMISSIVE):
+        with pytest.raises(RenderError, match=r"tlsSecret.*allowPlaintext"):
+            tls(modes)
+    with pytest.raises(RenderError, match="has no TLS"):
+        tls({}, {"tls": []}, tlsSecret="kv")
+    assert tls({}, tlsSecret="kv") == [{"secretName": "kv"}]
+    assert tls({}, tlsSecret="kv", hosts=["kv.example.com"]) == [{"secretName": "kv", "hosts": ["kv.example.com"]}]
+    assert tls({}, {"tls": [{"secretName": "own"}]}) == [{"secretName": "own"}]
+    assert tls({}, allowPlaintext=True) is None
+    assert tls(UNPROTECTED) is None
 
 
 def test_a_bare_off_in_yaml_is_off() -> None:
@@ -73,7 +102,7 @@ def test_upgrade_renews_only_outdated_certificates(tmp_path: Path) -> None:
         return {name for name in after if after[name] != secrets(first)[name]}
 
     assert replaced(first, {}) == set()
-    named = {"gateway": {"ingress": {"enabled": True, "hosts": ["kv.example.com"]}}}
+    named = {"gateway": {"ingress": {"enabled": True, "hosts": ["kv.example.com"], "tlsSecret": "kv"}}}
     assert replaced(first, named) == {"scatter-gateway-tls"}
     aged = copy.deepcopy(first)
     (node,) = (item for item in aged if item["metadata"]["name"] == "scatter-node-tls")

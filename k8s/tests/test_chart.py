@@ -474,11 +474,12 @@ def test_the_page_for_keys_is_linked_or_turned_off() -> None:
         found = objects(Values({"gateway": gateway, "admin": {"config": {"admin": admin or {}}}}))
         return environment_of(found, "Deployment", "admin").get("SCATTER_ADMIN__UI_URL")
 
-    exposed = {"ingress": {"enabled": True, "hosts": ["kv.example.com"]}}
+    exposed = {"ingress": {"enabled": True, "hosts": ["kv.example.com"], "allowPlaintext": True}}
     assert link({}) is None
     assert link({"enabled": False}) == link({"config": {"ui": {"enabled": False}}}) == ""
     assert link(exposed) == "http://kv.example.com/ui/"
     assert link({**exposed, "merge": {"Ingress": {"spec": {"tls": [{}]}}}}) == "https://kv.example.com/ui/"
+    assert link({"ingress": {**exposed["ingress"], "tlsSecret": "kv"}}) == "https://kv.example.com/ui/"
     assert link(exposed, {"ui_url": "/keys/"}) == "/keys/"
     found = objects(Values({"gateway": {**exposed, "ui": {"enabled": False}}}))
     assert environment_of(found, "Deployment", "gateway")["SCATTER_UI__ENABLED"] == "false"

@@ -3,20 +3,22 @@
 import math
 import os
 import re
+import shutil
 import subprocess
+from pathlib import Path
 
 import kubernetes_validate
 import pytest
 import yaml
 
-from chart import LOADER, MANIFESTS, TOP, of_kind, pod_template
+from chart import LOADER, MANIFESTS, TOP, UNPROTECTED, of_kind, pod_template
 from test_chart import KUBERNETES, OPERATORS, environment
-from write import files
+from write import files, manifest, without_hooks
 
 overlays = pytest.mark.parametrize("overlay", ["base", "small", "production"])
 
 
-def built(overlay: str) -> list[dict]:
+def built(overlay: str | Path) -> list[dict]:
     done = subprocess.run(
         [os.environ["KUBECTL"], "kustomize", str(MANIFESTS / overlay)], capture_output=True, text=True, check=False
     )
@@ -67,10 +69,11 @@ def test_production_can_drain_one_of_the_hosts_that_it_asks_for() -> None:
     assert math.ceil(nodes / spread["minDomains"]) < nodes / 2, "a host can get a majority"
 
 
-def test_production_is_secure_and_contains_no_secret() -> None:
-    found = built("production")
+@overlays
+def test_manifests_are_secure_and_contain_no_secret(overlay: str) -> None:
+    found = built(overlay)
     assert not of_kind(found, "Secret")
-    issued = {item["spec"]["secretName"] for item in of_kind(found, "Certificate")}
+    issued = {item["spec"]["secretName"] for item in of_kind(built("production"), "Certificate")}
     for item in of_kind(found, "StatefulSet") + of_kind(found, "Deployment"):
         pod = pod_template(item)["spec"]
         settings = environment(pod["containers"][0], {})
@@ -78,3 +81,21 @@ def test_production_is_secure_and_contains_no_secret() -> None:
         assert modes == ["require", "require", "on"]
         (volume,) = pod["volumes"]
         assert {source["secret"]["name"] for source in volume["projected"]["sources"] if "secret" in source} <= issued
+
+
+def test_component_gives_the_objects_of_an_unprotected_release(tmp_path: Path) -> None:
+    def comparable(found: list[dict]) -> dict[str, dict]:
+        for pod in (template["spec"] for item in found if (template := pod_template(item))):
+            (container,) = pod["containers"]
+            container["env"] = environment(container, {})
+            container.setdefault("volumeMounts", [])
+            pod.setdefault("volumes", [])
+        for service in of_kind(found, "Service"):
+            service["spec"]["ports"].sort(key=lambda port: port["name"])
+        return {f"{item['kind']}/{item['metadata']['name']}": item for item in found if item["kind"] != "ConfigMap"}
+
+    shutil.copytree(MANIFESTS, tmp_path, dirs_exist_ok=True)
+    with (tmp_path / "base/kustomization.yaml").open("a") as file:
+        file.write("components: [../unprotected]\n")
+    wanted = list(yaml.load_all(manifest(without_hooks(UNPROTECTED)), LOADER))
+    assert comparable(built(tmp_path / "base")) == comparable(wanted)

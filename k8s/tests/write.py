@@ -7,18 +7,19 @@ from pathlib import Path
 
 import yaml
 
-from chart import CHART, MANIFESTS, NAMESPACE, SECURITY_ANNOTATION, UNPROTECTED, Values, objects, of_kind, pod_template
+from chart import CHART, MANIFESTS, NAMESPACE, SECURITY_ANNOTATION, Values, objects, of_kind, pod_template
 
 # Labels that are removed from the plain manifests.
 HELM_LABELS = ("app.kubernetes.io/managed-by", "helm.sh/chart")
-# No secrets are rendered: cert-manager issues the certificates, and the user provides the tokens.
-PRODUCTION = {
+# No secrets are rendered: the user or cert-manager provides the certificates, and the user provides the tokens.
+BASE = {
     "security": {
         "certificates": {"certManager": {"enabled": True}},
         "callers": {"configMap": "scatter-callers", "tokenSecret": "scatter-tokens"},
     },
-    "monitoring": {"serviceMonitors": {"enabled": True}, "rules": {"enabled": True}},
 }
+PRODUCTION = {**BASE, "monitoring": {"serviceMonitors": {"enabled": True}, "rules": {"enabled": True}}}
+CERT_MANAGER_KINDS = ("Issuer", "Certificate")
 
 
 def schema_of(path: list[str]) -> dict:
@@ -124,18 +125,21 @@ def manifest(found: list[dict]) -> str:
     return "# Written by `make manifests` from the Helm chart.\n" + "---\n".join(documents)
 
 
-def security_patch(item: dict) -> dict | None:
-    """Returns the patch that enables security in an object of the base, or None if it needs no patch."""
+def unprotected_patch(item: dict) -> dict | None:
+    """Returns the patch that turns security off in an object of the base, or None if it needs no patch."""
+    delete = {"$patch": "delete"}
     if item["kind"] == "Service":
-        spec = {"ports": [port for port in item["spec"]["ports"] if port["name"] == "http"]}
+        spec = {"ports": [{**port, "appProtocol": "http"} for port in item["spec"]["ports"] if port["name"] == "http"]}
     elif template := pod_template(item):
         (container,) = template["spec"]["containers"]
+        names = [one["name"] for one in container["env"] if one["name"].startswith(("SCATTER_TLS__", "SCATTER_AUTH__"))]
+        modes = ("SCATTER_TLS__PEERS", "SCATTER_TLS__HTTP", "SCATTER_AUTH__MODE")
         own = {
             "name": container["name"],
-            "env": [one for one in container["env"] if one["name"].startswith(("SCATTER_TLS__", "SCATTER_AUTH__"))],
-            "volumeMounts": [mount for mount in container["volumeMounts"] if mount["name"] == "security"],
+            "env": [{"name": name, **({"value": "off"} if name in modes else delete)} for name in names],
+            "volumeMounts": [{"mountPath": "/etc/scatter/security", **delete}],
         }
-        spec = {"template": {"spec": {"containers": [own], "volumes": template["spec"]["volumes"]}}}
+        spec = {"template": {"spec": {"containers": [own], "volumes": [{"name": "security", **delete}]}}}
     else:
         return None
     return {"apiVersion": item["apiVersion"], "kind": item["kind"], "metadata": item["metadata"], "spec": spec}
@@ -148,9 +152,9 @@ def without_hooks(values: dict) -> list[dict]:
 
 
 def manifests() -> dict[Path, str]:
-    """Returns the kustomize base, and the production overlay's monitoring and security files."""
-    base, production = without_hooks(UNPROTECTED), without_hooks(PRODUCTION)
-    patches = [patch for item in production if (patch := security_patch(item))]
+    """Returns the kustomize base, the production overlay's objects, and the patches that turn security off."""
+    base = [item for item in without_hooks(BASE) if item["kind"] not in CERT_MANAGER_KINDS]
+    production = without_hooks(PRODUCTION)
     parts: dict[str, list[dict]] = {}
     for item in base:
         parts.setdefault(item["metadata"]["labels"]["app.kubernetes.io/component"], []).append(item)
@@ -161,9 +165,9 @@ def manifests() -> dict[Path, str]:
     for item in of_kind(production, "Certificate"):
         if "dnsNames" in item["spec"]:
             item["spec"]["dnsNames"] = [name for name in item["spec"]["dnsNames"] if NAMESPACE not in name.split(".")]
-    kinds = ("Issuer", "Certificate", "ConfigMap")
-    out[MANIFESTS / "production/certificates.yaml"] = manifest([item for item in production if item["kind"] in kinds])
-    out[MANIFESTS / "production/security.yaml"] = manifest(patches)
+    certificates = [item for item in production if item["kind"] in CERT_MANAGER_KINDS]
+    out[MANIFESTS / "production/certificates.yaml"] = manifest(certificates)
+    out[MANIFESTS / "unprotected/patches.yaml"] = manifest([one for item in base if (one := unprotected_patch(item))])
     return out
 
 

@@ -3,7 +3,9 @@
 use scatter_auth::AuthSettings;
 use scatter_client::{ClientConfig, ClusterId};
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, Flag, InvalidSetting, LogSettings, Program, SecuritySettings, TraceSettings};
+use scatter_service::{
+    Address, Flag, InvalidSetting, LogSettings, ModeSetting, Program, SecuritySettings, TraceSettings,
+};
 use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
@@ -36,6 +38,9 @@ pub struct AdminProgramSettings {
     pub auth: AuthSettings,
     pub log: LogSettings,
     pub trace: TraceSettings,
+    /// The security modes that are set, if only to `"off"`.
+    #[serde(skip)]
+    pub explicit_modes: Vec<ModeSetting>,
 }
 
 /// The `[cluster]` section.
@@ -83,6 +88,10 @@ impl scatter_service::Settings for AdminProgramSettings {
         Some(&self.http)
     }
 
+    fn set_explicit_modes(&mut self, modes: Vec<ModeSetting>) {
+        self.explicit_modes = modes;
+    }
+
     fn drain(&self) -> Duration {
         self.http.shutdown_timeout()
     }
@@ -113,6 +122,7 @@ impl AdminProgramSettings {
         SecuritySettings {
             tls: &self.tls,
             auth: &self.auth,
+            explicit_modes: &self.explicit_modes,
             cluster: &self.cluster.name,
             http: &self.http.listen,
             adapter: None,

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 pub enum Mode {
     /// Every client has all permissions.
     #[default]
+    #[serde(alias = "")]
     Off,
     /// A dry run: requests that would be rejected are counted and audited, but still served.
     Observe,

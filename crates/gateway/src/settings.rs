@@ -5,7 +5,7 @@ use scatter_auth::AuthSettings;
 use scatter_client::{ClientConfig, ClusterId};
 use scatter_consul::ConsulSettings;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, TraceSettings};
+use scatter_service::{Address, InvalidSetting, LogSettings, ModeSetting, SecuritySettings, TraceSettings};
 use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
@@ -25,6 +25,9 @@ pub struct GatewaySettings {
     pub auth: AuthSettings,
     pub log: LogSettings,
     pub trace: TraceSettings,
+    /// The security modes that are set, if only to `"off"`.
+    #[serde(skip)]
+    pub explicit_modes: Vec<ModeSetting>,
 }
 
 /// The `[cluster]` section.
@@ -73,6 +76,10 @@ impl scatter_service::Settings for GatewaySettings {
         Some(&self.http)
     }
 
+    fn set_explicit_modes(&mut self, modes: Vec<ModeSetting>) {
+        self.explicit_modes = modes;
+    }
+
     fn drain(&self) -> Duration {
         self.http.shutdown_timeout()
     }
@@ -103,6 +110,7 @@ impl GatewaySettings {
         SecuritySettings {
             tls: &self.tls,
             auth: &self.auth,
+            explicit_modes: &self.explicit_modes,
             cluster: &self.cluster.name,
             http: &self.http.listen,
             adapter: self.consul.listen.as_ref(),

@@ -80,6 +80,7 @@ pub mod program;
 pub mod request_trace;
 pub mod resolver_calls;
 pub mod resources;
+mod secured;
 pub mod service;
 pub mod serving;
 pub mod set_aside;

@@ -98,7 +98,8 @@ pub async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Fai
         let (settings, startup) = (settings.clone(), startup.clone());
         let boot = move || {
             let booted = boot_with_progress(&settings, &|what| startup.set(what));
-            booted.map_err(|error| error.explain(&settings.node.data_dir))
+            let booted = booted.map_err(|error| error.explain(&settings.node.data_dir))?;
+            crate::secured::check_and_record(&settings.node.data_dir, settings.guarded()).map(|()| booted)
         };
         tokio::task::spawn_blocking(boot).await??
     };

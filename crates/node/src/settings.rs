@@ -13,7 +13,7 @@ use scatter_core::types::{ClusterId, FeatureLevel};
 use scatter_core::watch::{MIN_RETENTION, WatchLimits};
 use scatter_core::{Config, ReadMode};
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, Settings, TraceSettings};
+use scatter_service::{Address, InvalidSetting, LogSettings, ModeSetting, SecuritySettings, Settings, TraceSettings};
 use scatter_tls::TlsSettings;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -39,6 +39,9 @@ pub struct NodeSettings {
     pub auth: AuthSettings,
     pub log: LogSettings,
     pub trace: TraceSettings,
+    /// The security modes that are set, if only to `"off"`.
+    #[serde(skip)]
+    pub explicit_modes: Vec<ModeSetting>,
 }
 
 /// The `[node]` section.
@@ -244,6 +247,10 @@ impl Settings for NodeSettings {
         Some(&self.http)
     }
 
+    fn set_explicit_modes(&mut self, modes: Vec<ModeSetting>) {
+        self.explicit_modes = modes;
+    }
+
     fn drain(&self) -> Duration {
         self.http.shutdown_timeout()
     }
@@ -348,6 +355,7 @@ impl NodeSettings {
         SecuritySettings {
             tls: &self.tls,
             auth: &self.auth,
+            explicit_modes: &self.explicit_modes,
             cluster: &self.cluster.name,
             http: &self.http.listen,
             adapter: self.consul.listen.as_ref(),

@@ -562,7 +562,8 @@ pub(crate) struct Dev {
     /// Offset added to every port, for running a second cluster
     #[arg(long, value_name = "OFFSET", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=50_000))]
     pub(crate) ports: u16,
-    /// Enables TLS and authentication, with certificates and tokens generated in DIR/security
+    /// Enables TLS and authentication, with certificates and tokens generated in DIR/security. Later runs on DIR stay
+    /// secure without this option
     #[arg(long)]
     pub(crate) secure: bool,
     /// Also serves Consul's key-value API, on the gateway's port 8500

@@ -34,8 +34,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// only nodes that the user restarted by hand can remain.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> {
+pub(crate) async fn dev(output: &Output, mut arguments: Dev) -> Result<(), Failure> {
     let dir = ClusterDir::open(&arguments.data)?;
+    arguments.secure |= secure::was_secured(&dir);
     if let Some(number) = arguments.only {
         return exec_node(&dir, &arguments, number);
     }
@@ -273,9 +274,6 @@ impl Cluster<'_> {
 fn restart_command(arguments: &Dev, number: u16) -> String {
     let mut command = std::env::args().next().unwrap_or_else(|| "scatterctl".to_owned());
     command.push_str(&format!(" dev --only {number} --data {}", arguments.data.display()));
-    if arguments.secure {
-        command.push_str(" --secure");
-    }
     if arguments.ports != 0 {
         command.push_str(&format!(" --ports {}", arguments.ports));
     }

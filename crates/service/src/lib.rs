@@ -26,7 +26,7 @@ pub use log::LogSettings;
 pub use problem::{Kind, Problem, WriteOutcome};
 pub use process::Process;
 pub use program::{Flag, Program, commit};
-pub use security::{SecurityContext, SecuritySettings};
+pub use security::{ModeSetting, SecurityContext, SecuritySettings};
 pub use shutdown::Shutdown;
 pub use trace::TraceSettings;
 

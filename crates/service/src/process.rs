@@ -2,6 +2,7 @@
 
 use crate::check::{Probe, check};
 use crate::configuration::{self, Invocation, Settings};
+use crate::security::UnsetModes;
 use crate::{Program, Shutdown, log, trace};
 use std::future::Future;
 use std::io::{self, Write as _};
@@ -175,7 +176,8 @@ where
                 }
                 Err(error) => {
                     tracing::error!("{error}");
-                    if error.is::<scatter_tls::FileError>() { EXIT_USAGE } else { EXIT_FAILURE }
+                    let is_usage = error.is::<scatter_tls::FileError>() || error.is::<UnsetModes>();
+                    if is_usage { EXIT_USAGE } else { EXIT_FAILURE }
                 }
             }
         }

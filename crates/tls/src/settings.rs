@@ -9,6 +9,7 @@ use std::path::PathBuf;
 pub enum Mode {
     /// Plaintext only.
     #[default]
+    #[serde(alias = "")]
     Off,
     /// Both plaintext and TLS.
     Allow,

@@ -60,6 +60,8 @@ gateway:
     enabled: false
     className: ''
     hosts: []
+    tlsSecret: ''
+    allowPlaintext: false
     annotations: {}
   podLabels: {}
   podAnnotations: {}

@@ -47,6 +47,11 @@ installation. A Service without the annotation comes from a chart without securi
 {{- end -}}
 {{- end -}}
 {{- end -}}
+{{- with .Values.gateway -}}
+{{- if and .enabled .ingress.enabled (ne $.Values.security.wanted.auth "off") (not .ingress.allowPlaintext) (not (include "scatter.ingress.hasTls" $)) -}}
+{{- fail "the Ingress has no TLS, so tokens would travel in the clear: set gateway.ingress.tlsSecret, or gateway.ingress.allowPlaintext=true if TLS is configured elsewhere" -}}
+{{- end -}}
+{{- end -}}
 {{- with .Values.security -}}
 {{- if has (printf "%s %s" .running.peers .wanted.peers) (list "off require" "require off") -}}
 {{- fail (printf "security.peers cannot go from %s to %s in one step: old and new pods could not connect. Upgrade to allow first" .running.peers .wanted.peers) -}}
@@ -62,6 +67,11 @@ installation. A Service without the annotation comes from a chart without securi
 {{- fail "security.callers.configMap replaces the auth file: it needs a tokenSecret and cannot be used with `file`" -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* "true" if the Ingress has a `tls` section, and otherwise empty. `merge` overrides `tlsSecret`. */}}
+{{- define "scatter.ingress.hasTls" -}}
+{{- if dig "Ingress" "spec" "tls" .Values.gateway.ingress.tlsSecret (.Values.gateway.merge | default dict) }}true{{ end -}}
 {{- end -}}
 
 {{/* The name of the secret with a program's tls.crt, tls.key and ca.crt. Takes (list $ component). */}}
@@ -98,7 +108,7 @@ All names and addresses in a program's certificate, as YAML. localhost is includ
 {{- toYaml $names -}}
 {{- end -}}
 
-{{/* The settings of [tls] and [auth], which are the same for all programs. */}}
+{{/* The settings of [tls] and [auth], which are the same for all programs. A mode must be set even if it is off. */}}
 {{- define "scatter.security.settings" -}}
 {{- with .Values.security.wanted -}}
 {{- if .isOn -}}
@@ -112,6 +122,9 @@ tls:
 auth:
   mode: {{ quote .auth }}
   file: /etc/scatter/security/auth.toml
+{{- else -}}
+tls: {peers: "off", http: "off"}
+auth: {mode: "off"}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -95,8 +95,7 @@ policy: {short_lived_nodes: true}
 {{- define "scatter.ui.ingressUrl" -}}
 {{- $ingress := .Values.gateway.ingress -}}
 {{- if and $ingress.enabled $ingress.hosts (not (contains "*" (first $ingress.hosts))) -}}
-{{- $hasTls := dig "Ingress" "spec" "tls" list (.Values.gateway.merge | default dict) -}}
-{{- if $hasTls }}https{{ else }}http{{ end }}://{{ first $ingress.hosts }}/ui/
+{{- if include "scatter.ingress.hasTls" . }}https{{ else }}http{{ end }}://{{ first $ingress.hosts }}/ui/
 {{- end -}}
 {{- end -}}
 

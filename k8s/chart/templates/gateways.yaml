@@ -105,6 +105,13 @@ spec:
   {{- with .Values.gateway.ingress.className }}
   ingressClassName: {{ . }}
   {{- end }}
+  {{- with .Values.gateway.ingress.tlsSecret }}
+  tls:
+    - secretName: {{ quote . }}
+      {{- with $.Values.gateway.ingress.hosts }}
+      hosts: {{ toJson . }}
+      {{- end }}
+  {{- end }}
   rules:
     {{- range .Values.gateway.ingress.hosts | default (list "") }}
     - {{ with . }}host: {{ quote . }}

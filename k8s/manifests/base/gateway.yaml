@@ -49,7 +49,7 @@ metadata:
   name: scatter-gateway
 spec:
   ports:
-    - appProtocol: http
+    - appProtocol: https
       name: http
       port: 8080
       targetPort: http
@@ -98,12 +98,28 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: SCATTER_AUTH__FILE
+              value: /etc/scatter/security/auth.toml
+            - name: SCATTER_AUTH__MODE
+              value: 'on'
             - name: SCATTER_CLUSTER__SEEDS
               value: scatter-node-0.scatter-peers.$(POD_NAMESPACE).svc:7000,scatter-node-1.scatter-peers.$(POD_NAMESPACE).svc:7000,scatter-node-2.scatter-peers.$(POD_NAMESPACE).svc:7000,scatter-peers.$(POD_NAMESPACE).svc:7000
             - name: SCATTER_HTTP__LINGER_MS
               value: '5000'
             - name: SCATTER_HTTP__LISTEN
               value: 0.0.0.0:8080
+            - name: SCATTER_TLS__AUTHORITY
+              value: /etc/scatter/security/authority.pem
+            - name: SCATTER_TLS__CERTIFICATE
+              value: /etc/scatter/security/tls.crt
+            - name: SCATTER_TLS__HTTP
+              value: require
+            - name: SCATTER_TLS__KEY
+              value: /etc/scatter/security/tls.key
+            - name: SCATTER_TLS__PEERS
+              value: require
+            - name: SCATTER_TLS__REVOKED
+              value: /etc/scatter/security/revoked.pem
           image: scatter-gateway:0.5.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
@@ -144,6 +160,10 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
           terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - mountPath: /etc/scatter/security
+              name: security
+              readOnly: true
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532
@@ -173,3 +193,30 @@ spec:
           nodeTaintsPolicy: Honor
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
+      volumes:
+        - name: security
+          projected:
+            defaultMode: 288
+            sources:
+              - secret:
+                  items:
+                    - key: tls.crt
+                      path: tls.crt
+                    - key: tls.key
+                      path: tls.key
+                  name: scatter-gateway-cert
+              - secret:
+                  items:
+                    - key: ca.crt
+                      path: authority.pem
+                  name: scatter-node-cert
+              - configMap:
+                  items:
+                    - key: revoked.pem
+                      path: revoked.pem
+                  name: scatter-security
+              - configMap:
+                  items:
+                    - key: auth.toml
+                      path: auth.toml
+                  name: scatter-callers

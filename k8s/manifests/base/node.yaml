@@ -60,7 +60,7 @@ spec:
       name: peer
       port: 7000
       targetPort: peer
-    - appProtocol: http
+    - appProtocol: https
       name: http
       port: 7100
       targetPort: http
@@ -110,6 +110,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: SCATTER_AUTH__FILE
+              value: /etc/scatter/security/auth.toml
+            - name: SCATTER_AUTH__MODE
+              value: 'on'
             - name: SCATTER_CLUSTER__FOUNDERS
               value: scatter-node-0.scatter-peers.$(POD_NAMESPACE).svc:7000,scatter-node-1.scatter-peers.$(POD_NAMESPACE).svc:7000,scatter-node-2.scatter-peers.$(POD_NAMESPACE).svc:7000
             - name: SCATTER_HTTP__LINGER_MS
@@ -124,6 +128,18 @@ spec:
               value: 0.0.0.0:7000
             - name: SCATTER_STORAGE__CACHE_BYTES
               value: '0'
+            - name: SCATTER_TLS__AUTHORITY
+              value: /etc/scatter/security/authority.pem
+            - name: SCATTER_TLS__CERTIFICATE
+              value: /etc/scatter/security/tls.crt
+            - name: SCATTER_TLS__HTTP
+              value: require
+            - name: SCATTER_TLS__KEY
+              value: /etc/scatter/security/tls.key
+            - name: SCATTER_TLS__PEERS
+              value: require
+            - name: SCATTER_TLS__REVOKED
+              value: /etc/scatter/security/revoked.pem
             - name: SCATTER_HOST_NAME
               valueFrom:
                 fieldRef:
@@ -177,6 +193,9 @@ spec:
           volumeMounts:
             - mountPath: /var/lib/scatter
               name: data
+            - mountPath: /etc/scatter/security
+              name: security
+              readOnly: true
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532
@@ -206,6 +225,33 @@ spec:
           nodeTaintsPolicy: Honor
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
+      volumes:
+        - name: security
+          projected:
+            defaultMode: 288
+            sources:
+              - secret:
+                  items:
+                    - key: tls.crt
+                      path: tls.crt
+                    - key: tls.key
+                      path: tls.key
+                  name: scatter-node-cert
+              - secret:
+                  items:
+                    - key: ca.crt
+                      path: authority.pem
+                  name: scatter-node-cert
+              - configMap:
+                  items:
+                    - key: revoked.pem
+                      path: revoked.pem
+                  name: scatter-security
+              - configMap:
+                  items:
+                    - key: auth.toml
+                      path: auth.toml
+                  name: scatter-callers
   updateStrategy:
     type: RollingUpdate
   volumeClaimTemplates:

@@ -28,7 +28,6 @@ replicas:
   - {name: scatter-node, count: 5}
   - {name: scatter-gateway, count: 3}
 patches:
-  - path: security.yaml
   - target: {kind: StatefulSet, name: scatter-node}
     patch: |
       - {op: add, path: /spec/volumeClaimTemplates/0/spec/storageClassName, value: fast}

@@ -124,6 +124,19 @@ class Release:
         if self.load:
             self._secure(self.load.proxy)
 
+    def create_credentials(self) -> None:
+        """Creates the certificates and tokens that the plain manifests need, as in docs/how-to/kubernetes.md."""
+        hosts = [f"--host=scatter-{name}.{self.namespace}.svc" for name in ("gateway", "admin")]
+        run(self.programs / "scatterctl", "certs", "new", "--dir", self.folder, *hosts)
+        run(self.programs / "scatterctl", "auth", "new", "--dir", self.folder)
+        for name in ("node", "gateway", "admin"):
+            files = {"tls.crt": f"{name}.pem", "tls.key": f"{name}.key", "ca.crt": "authority.pem"}
+            options = [f"--from-file={key}={self.folder / file}" for key, file in files.items()]
+            self.kubectl("create", "secret", "generic", f"scatter-{name}-cert", *options)
+        self.kubectl("create", "configmap", "scatter-callers", f"--from-file={self.folder / 'auth.toml'}")
+        (self.folder / "ca.crt").write_text((self.folder / "authority.pem").read_text())
+        self.has_credentials = True
+
     def _secure(self, proxy: Bearer) -> None:
         root, token = ((self.folder / name).read_text() for name in ("ca.crt", "app.token"))
         proxy.secure(root, token, f"scatter-gateway.{self.namespace}.svc")

@@ -295,6 +295,7 @@ def template(release: Release) -> None:
 def manifests(release: Release) -> None:
     """The manifests make a working cluster without Helm."""
     with release.step("kubectl apply -k manifests/small"):
+        release.create_credentials()
         release.kubectl("apply", "--kustomize", K8S / "manifests/small")
         release.wait_ready()
     release.start_load()

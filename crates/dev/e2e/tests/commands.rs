@@ -181,6 +181,31 @@ fn dev_cluster_restarts_with_its_data() {
 }
 
 #[test]
+fn secured_dev_cluster_stays_secure_without_the_option() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path();
+    let (offset, _ports) = ports::reserve_shifted(&[7001, 7101, 8080, 8081]).expect("free ports");
+    let expect_tls_required = |port: u16| {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port + offset));
+        wait::until_true("the server is ready", || http::get(address, "/readyz").is_ok_and(|it| it.status == 200));
+        assert_eq!(http::get(address, "/v1/kv/a").expect("a reply").status, 400, "port {port}");
+    };
+    drop(dev(dir, offset, 1, &["--nodes", "1", "--secure"]));
+    let node = start_dev(dir, offset, 2, &["--only", "1"]);
+    expect_tls_required(7101);
+    drop(node);
+    let running = dev(dir, offset, 3, &[]);
+    [7101, 8080, 8081].into_iter().for_each(expect_tls_required);
+    drop(running);
+
+    // The node itself remembers that its data was secured.
+    std::fs::remove_dir_all(dir.join("data/security")).expect("the credentials exist");
+    let Dev(refused) = &mut start_dev(dir, offset, 4, &[]);
+    assert_eq!(refused.wait().code(), Some(1));
+    assert!(refused.output().contains("refusing to serve the secured data"), "{}", refused.output());
+}
+
+#[test]
 fn added_dev_nodes_are_listed_at_once() {
     let scratch = tempfile::tempdir().expect("a directory");
     let (offset, _ports) = ports::reserve_shifted(&[7001, 7002, 7101, 7102, 8080, 8081]).expect("free ports");

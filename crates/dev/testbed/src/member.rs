@@ -65,8 +65,12 @@ impl Member {
         })
     }
 
-    /// Sets the address and the seeds of a gateway or admin server.
+    /// Sets the address and the seeds of a gateway or admin server. At a site, which is beyond loopback, also turns
+    /// security off until the caller sets other modes.
     pub fn configure(&mut self, seeds: &str) {
+        if self.site.is_some() {
+            self.turn_security_off();
+        }
         self.set("http.listen", &self.http.to_string());
         self.set("cluster.seeds", seeds);
     }
@@ -76,6 +80,13 @@ impl Member {
         self.configure(seeds);
         self.set("peer.listen", &self.peer.to_string());
         self.set("node.data_dir", &self.data.display().to_string());
+    }
+
+    /// Sets TLS and authentication to `"off"`, which a server needs beyond loopback or on data that was secured.
+    pub fn turn_security_off(&mut self) {
+        for key in ["tls.peers", "tls.http", "auth.mode"] {
+            self.set(key, "off");
+        }
     }
 
     /// Limits the server to `percent` of a core. Call this before the first start.

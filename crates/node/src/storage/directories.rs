@@ -31,7 +31,7 @@ pub(super) fn fsync(path: &Path) -> Result<()> {
 }
 
 /// Writes a file atomically and durably.
-pub(super) fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+pub(crate) fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let unfinished = dir.join(format!("{name}.unfinished"));
     let mut file = File::create(&unfinished)?;
     file.write_all(bytes)?;

@@ -5,7 +5,7 @@
 
 mod bad_pages;
 pub mod descriptors;
-mod directories;
+pub(crate) mod directories;
 pub mod file_system;
 pub mod fsync;
 pub mod log;

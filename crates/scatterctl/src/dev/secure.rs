@@ -14,6 +14,11 @@ pub(super) fn security_dir(dir: &ClusterDir) -> PathBuf {
     dir.path("security")
 }
 
+/// Returns true if an earlier run has secured the cluster.
+pub(super) fn was_secured(dir: &ClusterDir) -> bool {
+    security_dir(dir).exists()
+}
+
 /// Creates the certificates and tokens, unless they exist from an earlier run.
 pub(super) fn prepare(data: &ClusterDir) -> Result<(), Failure> {
     let dir = security_dir(data);

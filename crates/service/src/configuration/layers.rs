@@ -176,6 +176,11 @@ impl Merged<'_> {
         self.origins.contains_key(key)
     }
 
+    /// Returns true if `key` exists and is not the empty string.
+    pub(super) fn has_text(&self, key: &str) -> bool {
+        self.config.get_string(key).is_ok_and(|text| !text.is_empty())
+    }
+
     /// Deserializes the merged settings.
     pub(super) fn read<T: serde::de::DeserializeOwned>(&self) -> Result<T, ConfigurationError> {
         serde_path_to_error::deserialize(self.config.clone()).map_err(|error| {

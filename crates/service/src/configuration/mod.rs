@@ -13,7 +13,7 @@ use layers::{File, Override, PREFIX, Schema};
 
 use crate::check::Probe;
 use crate::http::HttpSettings;
-use crate::{LogSettings, Program, TraceSettings};
+use crate::{LogSettings, ModeSetting, Program, TraceSettings};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
@@ -71,6 +71,9 @@ pub trait Settings: DeserializeOwned {
         &[]
     }
 
+    /// Receives the security modes that are set. The sections cannot tell, because they read an empty mode as `"off"`.
+    fn set_explicit_modes(&mut self, _modes: Vec<ModeSetting>) {}
+
     /// Validates value ranges and dependencies between keys.
     fn check(&self) -> Result<(), InvalidSetting> {
         Ok(())
@@ -116,7 +119,8 @@ pub fn load<T: Settings>(
         overrides.push(Override { key: (*key).to_owned(), value: value.to_string(), origin: Origin::Default });
     }
     let merged = layers::merge(&schema, file.as_ref(), &overrides)?;
-    let settings: T = merged.read()?;
+    let mut settings: T = merged.read()?;
+    settings.set_explicit_modes(ModeSetting::ALL.into_iter().filter(|mode| merged.has_text(mode.key())).collect());
     settings.check().map_err(|invalid| merged.invalid_value(invalid.key, &invalid.problem))?;
     if matches.get_flag("print-config") {
         return Ok(Invocation::Print(merged.print()?));

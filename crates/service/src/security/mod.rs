@@ -1,9 +1,11 @@
 //! Loads a program's TLS and authentication files, reloads them periodically, and reports security problems.
 
 mod metrics;
+mod modes;
 mod problems;
 mod report;
 
+pub use modes::{ModeSetting, UnsetModes};
 pub use problems::SECURITY_PROBLEM_KINDS;
 pub use report::{ServerReport, TeamCounts, host_name};
 
@@ -32,6 +34,8 @@ pub struct SecuritySettings<'a> {
     pub tls: &'a TlsSettings,
     /// The section `[auth]`.
     pub auth: &'a AuthSettings,
+    /// The modes that are set, if only to `"off"`.
+    pub explicit_modes: &'a [ModeSetting],
     /// The setting `cluster.name`.
     pub cluster: &'a str,
     /// The setting `http.listen`.
@@ -70,12 +74,12 @@ struct Inner {
 impl SecurityContext {
     /// Loads the TLS and auth files, logs security problems, and starts reloading periodically and on SIGHUP.
     ///
-    /// A [`FileError`] makes the program exit with code 2, like an invalid setting.
+    /// Call this before listening: it fails with [`UnsetModes`] if a port beyond loopback lacks a security mode. That
+    /// error and a [`FileError`] make the program exit with code 2, like an invalid setting.
     pub async fn start(settings: SecuritySettings<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        settings.check_public_ports()?;
         let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
-        let is_public = |address: &&Address| !address.is_loopback();
-        let http = Some(settings.http).filter(is_public).or(settings.adapter);
-        let public_addresses = [http, settings.peer].map(|address| address.filter(is_public).cloned());
+        let public_addresses = settings.public_addresses();
         let guard =
             Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, public_addresses, ..Inner::default() }));
         guard.auth().fetch_keys().await;

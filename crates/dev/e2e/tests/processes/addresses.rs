@@ -91,6 +91,7 @@ fn names(nodes: &[Member]) -> String {
 }
 
 fn listen_on_wildcard(node: &mut Member) {
+    node.turn_security_off();
     node.set("peer.listen", &format!("0.0.0.0:{}", node.peer.port()));
     node.set("http.listen", &format!("0.0.0.0:{}", node.http.port()));
 }
@@ -221,6 +222,7 @@ fn initial_member_with_shared_name_is_rejected() {
     let node = &mut cluster.nodes[0];
     let shared = format!("all.example:{}", node.peer.port());
     node.set("cluster.founders", &shared);
+    node.turn_security_off();
     for listen in [format!("0.0.0.0:{}", node.peer.port()), shared.clone()] {
         node.set("peer.listen", &listen);
         node.start();

@@ -48,6 +48,7 @@ fn check_flag_reports_liveness_and_readiness() {
     // The check uses loopback if the server listens on the wildcard address.
     let gateway = cluster.prepare_gateway();
     gateway.set("http.listen", &format!("0.0.0.0:{}", gateway.http.port()));
+    gateway.turn_security_off();
     gateway.start();
     gateway.wait_ready();
     for member in cluster.nodes.iter().chain(&cluster.gateway).chain(&cluster.admin) {

@@ -5,6 +5,7 @@ mod backups;
 mod command_line;
 mod consul;
 mod coordination;
+mod defaults;
 mod disclosure;
 mod files;
 mod kubernetes;

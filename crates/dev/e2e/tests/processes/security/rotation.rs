@@ -84,6 +84,7 @@ fn rolling_restarts_enable_and_disable_security() {
             }
             if tls == "off" {
                 member.unset(&["tls.", "auth."]);
+                member.turn_security_off();
             }
             http::set_default_credentials(member.http, if tls == "off" { plain.clone() } else { security.operator() });
             restart(member);
