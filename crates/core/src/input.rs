@@ -26,6 +26,8 @@ pub struct ApplyReport {
     pub log_time: LogTime,
     /// The earliest TTL deadline.
     pub next_expiry: Option<LogTime>,
+    /// True if any item may have a deadline. Unlike `next_expiry`, this includes sealed and locked items.
+    pub has_deadlines: bool,
     /// The earliest deadline of a session, if the feature level lets sessions outlast an outage.
     pub session_deadline: Option<LogTime>,
     /// The group's feature level.
@@ -177,8 +179,8 @@ pub enum Input {
     Expired {
         /// The group's id.
         group: GroupId,
-        /// An encoded list of [`crate::group::Expiry`]; empty if nothing is due.
-        body: Bytes,
+        /// The items that are due.
+        list: crate::group::ExpiryList,
         /// A lower bound for the next TTL deadline.
         next_expiry: Option<LogTime>,
     },

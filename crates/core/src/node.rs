@@ -407,9 +407,9 @@ impl Node {
                 self.force_write(effects);
                 self.after_sync.push_back((self.next_write, AfterSync::Fenced(request)));
             }
-            Input::Expired { group, body, next_expiry } => {
+            Input::Expired { group, list, next_expiry } => {
                 self.with_replica(now, group, effects, |replica, _| {
-                    replica.if_leading(|leading| leading.on_expired(body, next_expiry))
+                    replica.if_leading(|leading| leading.on_expired(list, next_expiry, now))
                 });
             }
             Input::Counted { group, count, correction } => {

@@ -156,6 +156,18 @@ bugs! {
     SharedVersion => "shared-version",
     /// Log time jumps forward to the leader's wall clock instead of slewing.
     LogTimeJumps => "log-time-jumps",
+    /// After an outage, log time runs fast to approach the wall clock, although deadlines exist.
+    LogTimeGainsOnDeadlines => "log-time-gains-on-deadlines",
+    /// The target does not stop its log time after rounding a transfer's clock offset down.
+    RoundingNotWithheld => "rounding-not-withheld",
+    /// A new leader ignores that the last entries have put log time ahead.
+    ExcessNotInherited => "excess-not-inherited",
+    /// Writes are dated by log time while it lags behind the wall clock.
+    DatedByLaggingClock => "dated-by-lagging-clock",
+    /// A range transfer shifts the dates of the moved keys by the clock offset.
+    TransferShiftsDates => "transfer-shifts-dates",
+    /// A leader admits all writes with a TTL while expiry is behind.
+    ExpiryWithoutBackpressure => "expiry-without-backpressure",
     /// A replica handles messages that address another incarnation.
     IncarnationIgnored => "incarnation-ignored",
     /// The handshake accepts a peer whose disk was rolled back.

@@ -5,11 +5,13 @@ use crate::harness::network::{Fate, Rule};
 use crate::harness::shipped_level;
 use bytes::Bytes;
 use scatter_core::codec::Encode;
-use scatter_core::command::{Command, Condition, Operation};
+use scatter_core::command::{Command, Condition, Operation, Write};
+use scatter_core::effects::{Refused, Reply};
 use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{FeatureLevel, GroupId, Incarnation, ReplicaName, RequestId};
 use scatter_core::{Config, Input, ReadMode};
+use std::time::Duration;
 
 fn at(byte: u8) -> Position {
     Position(Bytes::copy_from_slice(&[byte]))
@@ -471,4 +473,173 @@ fn replaced_barrier_does_not_shorten_new_ttl() {
     cluster.network.rules = without(third, &[lost(second, '*', Some("PreVote"))]);
     cluster.run(5_000);
     assert!(exists(&mut cluster, first, group, "k"), "only 7 s of the 30 s TTL have passed");
+}
+
+/// Restarts all nodes after an outage, and returns the new leader.
+fn outage(cluster: &mut Cluster, millis: u64) -> char {
+    "ABC".chars().for_each(|letter| cluster.flush(letter));
+    "ABC".chars().for_each(|letter| cluster.crash(letter));
+    cluster.run(millis);
+    "ABC".chars().for_each(|letter| cluster.start(letter));
+    cluster.run(3_000);
+    cluster.leader().unwrap()
+}
+
+/// Returns by how many microseconds the log time of a new entry is behind the wall clock.
+fn lag(cluster: &mut Cluster, group: GroupId) -> i64 {
+    let leader = cluster.leader_of(group).unwrap();
+    let wall = cluster.clock(leader).wall.0;
+    cluster.put_in(leader, group, "probe", "x");
+    cluster.run(20);
+    wall.cast_signed() - cluster.process(leader).applier.state(group).unwrap().log_time.0.cast_signed()
+}
+
+#[test]
+fn log_time_makes_up_for_an_outage_only_without_deadlines() {
+    let (mut cluster, _, group) = bootstrap(ReadMode::Quorum);
+    let leader = outage(&mut cluster, 10_000);
+    put_for(&mut cluster, leader, group, "k", 20_000);
+    let before = lag(&mut cluster, group);
+    cluster.run(19_000);
+    assert_eq!(lag(&mut cluster, group), before);
+    cluster.run(21_000);
+    assert!(lag(&mut cluster, group) < before - 900_000);
+}
+
+#[test]
+fn date_is_right_after_an_outage_and_survives_a_merge() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Quorum);
+    cluster.reshape(leader, group, "split", AdminOperation::Split { at: at(0x80) });
+    // The groups lose different amounts of time, because only one of them has a recent entry.
+    cluster.run(5_000);
+    lag(&mut cluster, group);
+    outage(&mut cluster, 20_000);
+    let (child, name) = (cluster.names.group("g2").unwrap(), key_from(0x80));
+    let leader = cluster.leader_of(child).unwrap();
+    cluster.put_in(leader, child, &name, "x");
+    cluster.run(1);
+    let wall = cluster.clock(leader).wall.0;
+    cluster.run(100);
+    let date = |cluster: &mut Cluster, group| {
+        cluster.process(leader).applier.read(group, &key(&name)).unwrap().unwrap().modified.0
+    };
+    assert_eq!(date(&mut cluster, child), wall);
+    let merge = AdminOperation::Transfer { from: Side::Successor, boundary: None };
+    cluster.reshape(cluster.leader_of(group).unwrap(), group, "merge", merge);
+    cluster.run(2_000);
+    assert_eq!(date(&mut cluster, group), wall);
+}
+
+/// A transfer rounds a small offset to zero. The target must then lag as much as the source did, whoever leads it.
+#[test]
+fn target_withholds_the_time_that_a_merge_rounds_off() {
+    for changes_leader in [false, true] {
+        let (mut cluster, leader, group) = bootstrap(ReadMode::Quorum);
+        let name = key_from(0x80);
+        put_for(&mut cluster, leader, group, &name, 600_000);
+        cluster.reshape(leader, group, "split", AdminOperation::Split { at: at(0x80) });
+        cluster.run(2_000);
+        lag(&mut cluster, group);
+        let child = cluster.names.group("g2").unwrap();
+        // The child's next leader cannot count the time for which the last entry took to arrive.
+        let next = "ABC".chars().find(|node| *node != leader).unwrap();
+        cluster.network.rules = vec![Rule { from: leader, to: next, group: Some(child), kind: None, fate: Fate::Held }];
+        put_for(&mut cluster, leader, child, &name, 600_000);
+        cluster.run(150);
+        cluster.network.release(cluster.now_ms, leader, next);
+        cluster.run(100);
+        cluster.transfer_leader_in(leader, child, next);
+        cluster.run(1_000);
+        let source_lag = lag(&mut cluster, child);
+        assert!((100_000..230_000).contains(&(source_lag - lag(&mut cluster, group))), "{source_lag}");
+        cluster.reshape(leader, group, "merge", AdminOperation::Transfer { from: Side::Successor, boundary: None });
+        assert!((0..1_000).any(|_| {
+            cluster.run(1);
+            cluster.process(leader).applier.state(group).unwrap().range.is_whole()
+        }));
+        if changes_leader {
+            cluster.transfer_leader_in(leader, group, next);
+        }
+        cluster.run(1_000);
+        assert_eq!(cluster.leader_of(group), Some(if changes_leader { next } else { leader }));
+        let extra = lag(&mut cluster, group) - source_lag;
+        assert!((0..50_000).contains(&extra), "{extra}");
+    }
+}
+
+/// A leader cannot send three entries. The last outlasts the next leader, whose two entries cover the same time.
+/// Only a group without marks adopts such an entry.
+#[test]
+fn revived_entries_do_not_put_log_time_ahead() {
+    let (mut cluster, first, group) = bootstrap_at(FeatureLevel::GROWTH, ReadMode::Quorum);
+    put_for(&mut cluster, first, group, "k", 600_000);
+    let before = lag(&mut cluster, group);
+    for round in 0..3 {
+        let revived = format!("revived{round}");
+        cluster.run(1_000);
+        cluster.network.rules = vec![lost(first, '*', None)];
+        for pause in [1, 150] {
+            cluster.put(first, "replaced", "x");
+            cluster.run(pause);
+        }
+        cluster.put(first, &revived, "x");
+        cluster.run(2_000);
+        cluster.network.rules.clear();
+        cluster.run(500);
+        cluster.transfer_leader_in(cluster.leader_of(group).unwrap(), group, first);
+        cluster.run(1_000);
+        assert!(exists(&mut cluster, first, group, &revived));
+        assert!(lag(&mut cluster, group) >= before, "round {round}");
+    }
+}
+
+#[test]
+fn wrong_wall_clock_of_a_former_leader_does_not_move_a_deadline() {
+    let (mut cluster, first, group) = bootstrap(ReadMode::Quorum);
+    put_for(&mut cluster, first, group, "k", 600_000);
+    let before = lag(&mut cluster, group);
+    cluster.host(first).wall_skew_micros = 3_600_000_000;
+    lag(&mut cluster, group);
+    let next = "ABC".chars().find(|node| *node != first).unwrap();
+    cluster.transfer_leader_in(first, group, next);
+    cluster.run(1_000);
+    assert_eq!(cluster.leader_of(group), Some(next));
+    let lost = lag(&mut cluster, group) - before;
+    assert!((0..10_000).contains(&lost), "{lost}");
+}
+
+/// In each round trip, a writer offers more than twice as many of these long keys as fit into a list of expired items.
+#[test]
+fn expiry_keeps_up_at_the_cost_of_batches_with_a_ttl() {
+    let (mut cluster, leader, group) = bootstrap(ReadMode::Quorum);
+    let propose = |cluster: &mut Cluster, name: String, keys, ttl_ms| {
+        let put = |index| Write::Put { key: key(&format!("{name}/{index:04000}")), value: Bytes::new(), ttl_ms };
+        let operation = Operation::Batch { conditions: Vec::new(), writes: (0..keys).map(put).collect() };
+        let (request, command) = (cluster.request("batch"), Command { lane: None, idempotency: None, operation });
+        cluster.input(leader, Input::Propose { request, group, command: command.to_bytes() });
+        request
+    };
+    let (mut batches, mut others, mut longest) = (Vec::new(), Vec::new(), Duration::ZERO);
+    for round in 0..14 {
+        let kind = Some("Accepted".to_owned());
+        cluster.network.rules = vec![Rule { from: '*', to: leader, group: None, kind, fate: Fate::Held }];
+        batches.extend((0..6).map(|batch| propose(&mut cluster, format!("{round}/{batch}"), 100, Some(1))));
+        others.push(propose(&mut cluster, format!("{round}/lease"), 1, Some(60_000)));
+        others.push(propose(&mut cluster, "lasting".to_owned(), 20, None));
+        cluster.run(90);
+        "ABC".chars().for_each(|from| drop(cluster.network.release(cluster.now_ms, from, leader)));
+        cluster.network.rules.clear();
+        cluster.run(1);
+        longest = longest.max(cluster.status(leader).unwrap().expiry_delay);
+    }
+    cluster.run(1_000);
+    assert!((250..1_000).contains(&longest.as_millis()), "{longest:?}");
+    let is_refused = |request: &RequestId| cluster.replies.get(request) == Some(&Reply::Refused(Refused::Overloaded));
+    assert!(batches.iter().any(is_refused));
+    assert!(others.iter().all(|request| cluster.outcomes.contains_key(request)));
+    assert_eq!(cluster.process(leader).applier.state(group).unwrap().keys, 20 + 14);
+    assert_eq!(cluster.status(leader).unwrap().expiry_delay, Duration::ZERO);
+    let later = propose(&mut cluster, "later".to_owned(), 100, Some(1));
+    cluster.run(20);
+    assert!(cluster.outcomes.contains_key(&later));
 }

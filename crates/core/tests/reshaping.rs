@@ -13,7 +13,7 @@ use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation};
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::{Configuration, GroupState, Limits, Member, Role, StateMachine};
+use scatter_core::group::{Configuration, ExpiryList, GroupState, Limits, Member, Role, StateMachine};
 use scatter_core::message::SnapshotPiece;
 use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, SealedRange, Split};
 use scatter_core::ring::{Key, KeyRange, Position};
@@ -265,7 +265,9 @@ impl World {
     fn expire(&mut self, group: GroupId, advance_micros: u64) {
         let due = self.state(group).log_time.after_micros(advance_micros);
         let done = self.reference.execute(&ApplierTask::Expired { group, due }, Instant(0)).unwrap();
-        let Some(Input::Expired { body, .. }) = done.inputs.into_iter().next() else { panic!("no answer") };
+        let Some(Input::Expired { list: ExpiryList { body, .. }, .. }) = done.inputs.into_iter().next() else {
+            panic!("no answer")
+        };
         self.append(group, EntryKind::Expire, advance_micros, body);
     }
 

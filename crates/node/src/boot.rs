@@ -377,6 +377,7 @@ mod tests {
             revision: Version(0),
             log_time: LogTime(0),
             next_expiry: None,
+            has_deadlines: false,
             session_deadline: None,
             feature_level: FeatureLevel::FIRST,
             state: Arc::new(GroupState::genesis(ClusterId(1), name.group, configuration, LogTime(1))),

@@ -119,6 +119,18 @@ impl Operation {
         }
     }
 
+    /// Returns the number of writes with a TTL.
+    #[must_use]
+    pub fn keys_with_ttl(&self) -> usize {
+        match self {
+            Self::Put { ttl_ms, .. } => ttl_ms.is_some().into(),
+            Self::Delete { .. } => 0,
+            Self::Batch { writes, .. } => {
+                writes.iter().filter(|write| matches!(write, Write::Put { ttl_ms: Some(_), .. })).count()
+            }
+        }
+    }
+
     /// Returns every key that the operation tests or writes, with the keys of conditions first.
     pub fn keys(&self) -> Vec<&Key> {
         match self {
@@ -182,14 +194,7 @@ codec_struct!(Command { lane, idempotency, operation });
 impl Command {
     /// Returns true if the command writes data that expires: a key with a TTL, or an idempotency record.
     pub fn sets_deadline(&self) -> bool {
-        self.idempotency.is_some()
-            || match &self.operation {
-                Operation::Put { ttl_ms, .. } => ttl_ms.is_some(),
-                Operation::Delete { .. } => false,
-                Operation::Batch { writes, .. } => {
-                    writes.iter().any(|write| matches!(write, Write::Put { ttl_ms: Some(_), .. }))
-                }
-            }
+        self.idempotency.is_some() || self.operation.keys_with_ttl() > 0
     }
 }
 

@@ -31,7 +31,7 @@ impl Instant {
 pub struct Wall(pub u64);
 
 /// The replicated clock of one group, in approximate microseconds since the Unix epoch. It advances by the leader's
-/// elapsed time and is slewed slowly toward the leader's wall clock, so it never jumps.
+/// elapsed time and never jumps, so it lags after an outage. The date of a write has this type too.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct LogTime(pub u64);
 

@@ -29,6 +29,7 @@ mod snapshot_queue;
 mod stuck_leader;
 mod surplus;
 mod trio;
+mod true_clocks;
 mod undelivered_decision;
 
 pub use repair::Story;
@@ -77,6 +78,8 @@ pub enum Scenario {
     LongSeal,
     /// After a long idle period, a member misses its peers' restart and a write with a time-to-live.
     DroppedTime,
+    /// With exact clocks, keys with a time-to-live meet outages, merges, and entries that outlast the next leader.
+    TrueClocks,
     /// A heartbeat set (groups that share one heartbeat message between two nodes) becomes invalid, and all proposals
     /// for a new set are lost. The groups must keep their leaders even with a long heartbeat interval.
     LostHeartbeatSet,
@@ -280,6 +283,7 @@ impl World {
             Some(Scenario::Uncounted) => self.move_uncounted(),
             Some(Scenario::LongSeal) => self.expire_while_sealed(),
             Some(Scenario::DroppedTime) => self.with_trio(Self::miss_a_restart),
+            Some(Scenario::TrueClocks) => self.with_trio(Self::keep_true_time),
             Some(Scenario::LostHeartbeatSet) => self.lose_heartbeat_sets(),
             Some(Scenario::HalfRecovered) => self.recover_target_first(),
             Some(Scenario::LateDuplicate) => self.duplicate_after_merge(),

@@ -32,7 +32,10 @@ impl Batch for HostBatch {
         // The core's `layout.rs` and `value.rs` define these formats.
         const VALUES: u8 = 1;
         const EXTENDED: u8 = 4;
-        if let (Some(([b'T', .., VALUES], position)), [EXTENDED, ..]) = (key.split_first_chunk::<10>(), value) {
+        const EXTENDED_WITH_ABSOLUTE_DATE: u8 = 0x84;
+        if let Some(([b'T', .., VALUES], position)) = key.split_first_chunk::<10>()
+            && let [EXTENDED | EXTENDED_WITH_ABSOLUTE_DATE, ..] = value
+        {
             self.versions.insert((Bytes::copy_from_slice(position), Version((&value[1..]).get_u64_le())));
         }
         self.batch.put(key, value);

@@ -90,6 +90,15 @@ groups:
           description: The session's locks stay taken. Usually a group that owns one of its keys is down.
           runbook_url: http://127.0.0.1:8900/runbooks.html#stuck-session-cleanup
 
+      - alert: ScatterExpiryDelayed
+        expr: max by (scatter_cluster) (scatter_expiry_delay_seconds) > 5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: keys have outlived their TTL by {{ $value | humanizeDuration }}"
+          description: Expired keys stay readable, and batches of writes with a TTL may be refused.
+          runbook_url: http://127.0.0.1:8900/runbooks.html#expiry-delayed
+
       - alert: ScatterWatchResets
         # A restart can reset every watch at once. That burst leaves the window before the alert fires.
         expr: sum by (scatter_cluster) (rate(scatter_watch_resets_total[5m])) * 60 > 1

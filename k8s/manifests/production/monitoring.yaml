@@ -88,6 +88,15 @@ spec:
           for: 1m
           labels:
             severity: critical
+        - alert: ScatterExpiryDelayed
+          annotations:
+            description: Expired keys stay readable, and batches of writes with a TTL may be refused.
+            runbook_url: http://127.0.0.1:8900/runbooks.html#expiry-delayed
+            summary: '{{ $labels.scatter_cluster }}: keys have outlived their TTL by {{ $value | humanizeDuration }}'
+          expr: max by (scatter_cluster) (scatter_expiry_delay_seconds) > 5
+          for: 2m
+          labels:
+            severity: warning
         - alert: ScatterWatchResets
           annotations:
             description: Watchers keep falling behind the history of changes, and list their whole range again.

@@ -69,7 +69,7 @@ pub(super) fn header(name: &str, required: bool) -> Value {
     let description = match name {
         "ETag" => "The version of the key's last write, or the index of a snapshot, in double quotes.",
         "Last-Modified" => {
-            "The time of the key's last write by its group's clock, at least one second in the past. \
+            "The time of the key's last write, at least one second in the past. \
              Informational only: use the ETag to detect changes. Reads ignore date-based preconditions."
         }
         "WWW-Authenticate" => "The authentication scheme: Bearer.",

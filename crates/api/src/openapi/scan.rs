@@ -148,7 +148,7 @@ pub(super) fn row_schema() -> Value {
             "modified": {
                 "type": "string",
                 "format": "date-time",
-                "description": "The time of the last write, by the group's clock. Informational only.",
+                "description": "The time of the last write. Informational only.",
             },
             "bytes": { "type": "integer", "description": "The size of the value in bytes." },
             "ttl_ms": {

@@ -7,9 +7,10 @@ use crate::cut::{
 };
 use crate::entry::Entry;
 use crate::group::{GroupState, StateMachine, TabletMap};
+use crate::paxos::leader::SLEW;
 use crate::planted::{self, Bug, OrBug};
 use crate::store::Store;
-use crate::time::{Instant, LogTime};
+use crate::time::{Instant, LogTime, Wall};
 use crate::types::GroupId;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -36,7 +37,9 @@ impl Lifetime {
     }
 
     fn note_log_deadline(&mut self, state: &GroupState, ttl_ms: u32) {
-        self.log_deadlines.insert(state.group, state.log_time.after_micros(u64::from(ttl_ms) * 1_000));
+        // A cut's TTL does not keep log time from running fast.
+        let ttl_micros = u64::from(ttl_ms) * 1_000;
+        self.log_deadlines.insert(state.group, state.log_time.after_micros(ttl_micros + ttl_micros / SLEW));
     }
 
     fn has_expired(&mut self, now: Instant, log_time: impl Fn(GroupId) -> Option<LogTime>) -> bool {
@@ -90,7 +93,7 @@ impl<V> Cuts<V> {
                 let cut = self.open.entry(id).or_insert_with(|| OpenCut { views: BTreeMap::new(), lifetime });
                 cut.views.entry(machine.state().group).or_insert_with(|| {
                     cut.lifetime.note_log_deadline(machine.state(), ttl_ms);
-                    Arc::new(CutView::pin(machine, &decisions))
+                    Arc::new(CutView::pin(machine, &decisions, Wall(entry.clock.revision.0)))
                 });
             }
             CutAction::Renew { id, ttl_ms } => {

@@ -71,6 +71,7 @@ pub(super) fn report<S: Store>(machine: &StateMachine<S>) -> ApplyReport {
         revision: state.revision,
         log_time: state.log_time,
         next_expiry: machine.next_expiry(),
+        has_deadlines: machine.has_deadlines(),
         session_deadline: session.map(|(deadline, _)| deadline),
         feature_level: state.feature_level,
         state: machine.shared_state().clone(),

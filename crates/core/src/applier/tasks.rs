@@ -3,17 +3,13 @@
 use super::Applier;
 use super::output::{ApplyOutput, report};
 use super::sources::ChunkRead;
-use crate::codec::Encode;
 use crate::effects::ApplierTask;
-use crate::group::{GroupState, StateMachine, delete_merge_marker};
+use crate::group::{ExpiryList, GroupState, StateMachine, delete_merge_marker};
 use crate::input::Input;
 use crate::planted::{self, Bug};
 use crate::store::{Store, StoreError};
 use crate::time::Instant;
 use crate::types::{GroupId, ReplicaName, TabletId};
-
-/// The maximum number of expired items in one `Expire` entry.
-const MAX_EXPIRED: usize = 1_000;
 
 impl<S: Store> Applier<S> {
     /// Executes a task from the core. After an error the caller may retry with the same task.
@@ -25,14 +21,13 @@ impl<S: Store> Applier<S> {
                 let is_usable = !self.is_quarantined(*group);
                 let machine = self.machines.get_mut(group).filter(|_| is_usable);
                 self.quarantines.expiring.extend(machine.as_ref().map(|it| (*group, it.state().configuration.version)));
-                let (expired, next_expiry) =
-                    match machine.map(|it| (it.expired_at(*due, MAX_EXPIRED), it.next_expiry())) {
-                        Some((Err(StoreError::Damaged), _)) | None => (Vec::new(), None),
-                        Some((expired, next_expiry)) => {
-                            (expired.inspect_err(|_| self.quarantines.failed = Some(*group))?, next_expiry)
-                        }
-                    };
-                Ok(ApplyOutput::one(Input::Expired { group: *group, body: expired.to_bytes(), next_expiry }))
+                let (list, next_expiry) = match machine.map(|it| (it.list_expired(*due), it.next_expiry())) {
+                    Some((Err(StoreError::Damaged), _)) | None => (ExpiryList::default(), None),
+                    Some((list, next_expiry)) => {
+                        (list.inspect_err(|_| self.quarantines.failed = Some(*group))?, next_expiry)
+                    }
+                };
+                Ok(ApplyOutput::one(Input::Expired { group: *group, list, next_expiry }))
             }
             ApplierTask::Count { group, count } => {
                 let machine =

@@ -96,7 +96,7 @@ pub struct Census<V> {
 
 impl<V: Read> Census<V> {
     /// Starts a census of `group` as it is in `view`. Returns `None` if the view has no replica of the group. `now` is
-    /// the group's current log time, and `growth` is the recent change of its size in bytes per second.
+    /// the date that a write would get, and `growth` is the recent change of its size in bytes per second.
     pub fn start(
         view: V,
         group: GroupId,

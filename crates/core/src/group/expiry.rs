@@ -3,7 +3,7 @@
 //! ```text
 //!  leader                                every replica
 //!  log time reaches next_expiry
-//!  expired() lists the due items
+//!  list_expired() lists the due items
 //!  proposes Expire(key, version ...) --> decided --> deletes each key that is still due
 //! ```
 //!
@@ -22,7 +22,7 @@ use super::read_set::of_expiry;
 use super::release;
 use super::state_machine::StateMachine;
 use super::tablets::Location;
-use crate::codec::Decode;
+use crate::codec::{Decode, Encode};
 use crate::ops::Pending;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
@@ -30,11 +30,17 @@ use crate::store::{Batch, Store, StoreError, Visit, check_lost};
 use crate::time::LogTime;
 use crate::types::{FeatureLevel, Version};
 use crate::watch::DeleteCause;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
-/// How long a key is kept after its TTL deadline. This grace period is needed because a range transfer can move a
-/// deadline earlier by the same amount.
+/// How long a key is kept after its TTL deadline. This grace period is needed because log time can briefly be ahead by
+/// the same amount, after a range transfer or a leader change.
 pub(crate) const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TRANSFER_MICROS.unsigned_abs();
+
+/// The maximum number of items in one `Expire` entry, which delays all other commands while it is applied.
+const MAX_LISTED: usize = 10_000;
+
+/// The size at which an `Expire` entry takes no further item.
+const MAX_LISTED_BYTES: usize = 1 << 20;
 
 /// The number of deadline index entries that one scan skips before it stops. A scan skips keys that are outside this
 /// replica's range or are sealed (frozen) for a range transfer.
@@ -96,10 +102,31 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 }
 
+/// The items for one `Expire` entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExpiryList {
+    /// The encoded list of [`Expiry`].
+    pub body: Bytes,
+    /// The number of items.
+    pub items: usize,
+    /// The earliest deadline among the items. Surplus idempotency records have none.
+    pub oldest: Option<LogTime>,
+    /// True if the list has reached a limit, so that more items may be due.
+    pub is_full: bool,
+}
+
+impl Default for ExpiryList {
+    fn default() -> Self {
+        Self { body: Vec::<Expiry>::new().to_bytes(), items: 0, oldest: None, is_full: false }
+    }
+}
+
 /// The result of one scan of the deadline indexes.
 #[derive(Default, Debug)]
 struct DeadlineScan {
     due: Vec<Expiry>,
+    /// The earliest deadline in `due`.
+    oldest: Option<LogTime>,
     /// A lower bound on the deadlines of the items that are neither held nor in `due`. `None` if no items remain.
     next: Option<LogTime>,
     /// The earliest deadline of a held item. An item is held, and does not expire, while its range is sealed for a
@@ -116,23 +143,47 @@ impl<S: Store> StateMachine<S> {
     /// Returns up to `limit` items that are due at `log_time`. A scan that finds none advances
     /// [`StateMachine::next_expiry`].
     pub fn expired_at(&mut self, log_time: LogTime, limit: usize) -> Result<Vec<Expiry>, StoreError> {
+        Ok(self.due_at(log_time, limit)?.0)
+    }
+
+    /// Lists as many of the items that are due at `log_time` as fit into an `Expire` entry.
+    pub(crate) fn list_expired(&mut self, log_time: LogTime) -> Result<ExpiryList, StoreError> {
+        let (mut due, oldest) = self.due_at(log_time, MAX_LISTED)?;
+        let mut encoded = BytesMut::new();
+        let fills = |item: &Expiry| {
+            item.encode(&mut encoded);
+            encoded.len() >= MAX_LISTED_BYTES
+        };
+        let limit = due.iter().position(fills).map_or(MAX_LISTED, |last| last + 1);
+        due.truncate(limit);
+        Ok(ExpiryList { body: due.to_bytes(), items: due.len(), oldest, is_full: due.len() == limit })
+    }
+
+    /// Returns up to `limit` due items, and the earliest of their deadlines.
+    fn due_at(&mut self, log_time: LogTime, limit: usize) -> Result<(Vec<Expiry>, Option<LogTime>), StoreError> {
+        let first_session = self.transactions().sessions().deadlines().next().map(|(deadline, _)| deadline);
+        let mut oldest = first_session.filter(|deadline| *deadline <= log_time);
         let sessions = self.transactions().sessions().deadlines().take_while(|(deadline, _)| *deadline <= log_time);
         let mut due: Vec<Expiry> = sessions.take(limit).map(|(_, id)| Expiry::Session { id }).collect();
         match self.expired_in_indexes(log_time, limit - due.len()) {
             // No rebuild will restore the index, and sessions must still expire.
             Err(StoreError::Damaged) if self.is_sole_voter() => self.set_next_expiry(None),
-            listed => due.extend(listed?),
+            Err(error) => return Err(error),
+            Ok(scan) => {
+                oldest = oldest.into_iter().chain(scan.oldest).min();
+                due.extend(scan.due);
+            }
         }
         match self.is_surplus_due(log_time) {
             Err(StoreError::Damaged) if self.is_sole_voter() => {}
             is_due => due.extend((is_due? && due.len() < limit).then_some(Expiry::Surplus)),
         }
-        Ok(due)
+        Ok((due, oldest))
     }
 
-    fn expired_in_indexes(&mut self, log_time: LogTime, limit: usize) -> Result<Vec<Expiry>, StoreError> {
+    fn expired_in_indexes(&mut self, log_time: LogTime, limit: usize) -> Result<DeadlineScan, StoreError> {
         if self.next_indexed_expiry().is_none_or(|next| next > log_time) {
-            return Ok(Vec::new());
+            return Ok(DeadlineScan::default());
         }
         let scan = self.scan_deadlines(log_time, limit)?;
         // A sole voter reads the records first, because it could not replay an expiry of a lost one. The next scan
@@ -140,7 +191,7 @@ impl<S: Store> StateMachine<S> {
         if self.is_sole_voter() {
             let mut records = scan.due.iter().filter_map(|expiry| of_expiry(self.tablets(), expiry));
             match records.try_for_each(|at| self.store().inspect(&at, &mut |_| {})) {
-                Err(StoreError::Damaged) => return Ok(Vec::new()),
+                Err(StoreError::Damaged) => return Ok(DeadlineScan::default()),
                 result => result?,
             }
         }
@@ -159,7 +210,7 @@ impl<S: Store> StateMachine<S> {
                 self.sweep_backoff.record_result(removed);
             }
         }
-        Ok(scan.due)
+        Ok(scan)
     }
 
     pub(crate) fn is_sole_voter(&self) -> bool {
@@ -238,6 +289,7 @@ impl<S: Store> StateMachine<S> {
             }
             if own {
                 scan.due.push(expiry);
+                scan.oldest = scan.oldest.into_iter().chain([deadline]).min();
             } else {
                 (foreign, last) = (foreign + 1, deadline);
                 if is_held {

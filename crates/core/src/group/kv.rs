@@ -1,21 +1,21 @@
 //! The key-value data: point reads, and the execution of puts, deletes and batches.
 
-use super::GroupState;
 use super::apply::ApplyContext;
+use super::date::{StoredDate, date_of_write};
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::limits::Limits;
 use super::state_machine::StateMachine;
 use super::tablets::{Location, MAX_DEADLINE, TabletMap};
-use super::value::{Extras, FORMAT, HEADER_BYTES, ValueHeader};
+use super::value::{Extras, HEADER_BYTES, ValueHeader, is_plain};
 use crate::attributes::Attributes;
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key};
 use crate::store::{Batch, Read, Store, StoreError, Summary};
-use crate::time::LogTime;
-use crate::types::{FeatureLevel, TabletId, Version};
+use crate::time::{LogTime, Wall};
+use crate::types::{TabletId, Version};
 use crate::usage::Totals;
-use crate::watch::{ChangeKind, DeleteCause, Record};
+use crate::watch::{ChangeKind, DeleteCause, Record, ttl};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::HashMap;
@@ -25,12 +25,6 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The assumed average key length, which sets the byte limit of the cache of recent writes. If keys are longer, the
 /// cache holds fewer keys.
 const RECENT_KEY_BYTES: usize = 64;
-
-/// Writes are dated by the leader's wall clock if log time is further ahead of it than this.
-const MAX_LEAD_MICROS: u64 = 3_600_000_000;
-
-/// A wall clock before this time, the start of 2020, has not been set.
-const MIN_SET_CLOCK_MICROS: u64 = 1_577_836_800_000_000;
 
 /// The metadata of an existing key, as needed to apply a write to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +51,7 @@ impl KeyMeta {
     /// if the record has a deadline or [`Extras`], which a summary does not include.
     fn from_summary(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
-        if (format != FORMAT).or_bug(Bug::SummaryDropsDeadline, || false) {
+        if (!is_plain(format)).or_bug(Bug::SummaryDropsDeadline, || false) {
             return None;
         }
         let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?);
@@ -148,7 +142,8 @@ pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<O
     let Some((at, location)) = store_key(tablets, key) else { return Ok(None) };
     let Some(record) = read.get(&at)? else { return Ok(Some(ValueRead::default())) };
     let (head, payload_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
-    let (modified, value) = (location.group_time(head.modified), record.slice(payload_at + head.meta_bytes()..));
+    let (modified, value) =
+        (head.modified.at_offset(location.offset_micros), record.slice(payload_at + head.meta_bytes()..));
     Ok(Some((Some(Found { version: head.version, modified, value }), head.attributes(&record[payload_at..]))))
 }
 
@@ -337,14 +332,6 @@ impl<S: Store> ApplyContext<'_, S> {
         ttl_ms.map(|ttl_ms| self.state.log_time.after_micros(ttl_ms.saturating_mul(1000)).min(MAX_DEADLINE))
     }
 
-    /// Returns the time that clients see for a write. Log time cannot go back, because deadlines depend on it. It thus
-    /// stays ahead in a cluster that was created under a wrong clock.
-    fn write_time(&self) -> LogTime {
-        let GroupState { log_time, feature_level, .. } = *self.state;
-        let is_ahead = (MIN_SET_CLOCK_MICROS..log_time.0.saturating_sub(MAX_LEAD_MICROS)).contains(&self.clock.0);
-        if is_ahead && feature_level >= FeatureLevel::RETENTION { LogTime(self.clock.0) } else { log_time }
-    }
-
     /// Writes `key`, whose previous metadata is `before`. Call [`Self::locate`] first.
     pub(super) fn put(
         &mut self,
@@ -355,10 +342,12 @@ impl<S: Store> ApplyContext<'_, S> {
         version: Version,
         before: Option<KeyMeta>,
     ) {
-        let modified = self.write_time();
+        let level = self.state.feature_level;
+        let modified = date_of_write(level, self.state.log_time, Wall(self.clock.0));
         let location = self.scratch.location;
         let stored = deadline.map(|deadline| location.stored_time(deadline));
-        let head = ValueHeader { version, modified: location.stored_time(modified), deadline: stored, extras };
+        let head =
+            ValueHeader { version, modified: StoredDate::new(modified, level, location), deadline: stored, extras };
         let record = &mut self.scratch.record;
         record.clear();
         head.put_record(payload, record);
@@ -377,8 +366,8 @@ impl<S: Store> ApplyContext<'_, S> {
         self.count(Totals { keys: 1, bytes });
         self.scratch.recent.set(key.bytes(), Some(KeyMeta::new(version, deadline, bytes, extras)));
         self.record_change(version, || {
-            // A poll subtracts the log time since `modified` from the TTL.
-            let (value, ttl_ms) = (payload.slice(head.meta_bytes()..), head.ttl_ms(location, modified));
+            let value = payload.slice(head.meta_bytes()..);
+            let ttl_ms = deadline.map(|deadline| ttl::from_date(deadline, modified, level));
             let kind = ChangeKind::Put { bytes: value.len() as u32, value: Some(value), modified, ttl_ms };
             (kind, head.attributes(payload).with_on_end(Some(extras.on_end)))
         });
@@ -439,7 +428,8 @@ mod tests {
         #[test]
         fn summary_matches_record_unless_it_has_deadline(version: u64, deadline: Option<u64>, value: Vec<u8>) {
             let (deadline, extras) = (deadline.map(LogTime), Extras::default());
-            let head = ValueHeader { version: Version(version), modified: LogTime(7), deadline, extras };
+            let modified = StoredDate::Absolute(LogTime(7));
+            let head = ValueHeader { version: Version(version), modified, deadline, extras };
             let (key, mut record) = (Key::new("key").unwrap(), Vec::new());
             head.put_record(&value, &mut record);
             let summary = Summary { head: *record.first_chunk().unwrap(), length: record.len() };

@@ -5,6 +5,7 @@ mod batch_values;
 mod census;
 pub mod count;
 pub(crate) mod cut;
+mod date;
 mod expiry;
 mod idempotency;
 pub mod kv;
@@ -35,7 +36,9 @@ mod value;
 
 pub use census::Census;
 pub use count::{Correction, Recount, non_negative};
+pub use date::date_of_write;
 pub(crate) use expiry::EXPIRY_GRACE_MICROS;
+pub use expiry::ExpiryList;
 pub use idempotency::{IDEMPOTENCY_RECORD_BYTES, is_recorded};
 pub use kv::{ValueRead, read, read_served};
 pub(crate) use lanes::newest_lanes;

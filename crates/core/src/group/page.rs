@@ -136,7 +136,8 @@ impl<'a> PageBuilder<'a> {
                 position.clone_into(&mut self.last);
             }
             if self.scan.admits(key) {
-                let (modified, ttl_ms) = (location.group_time(head.modified), head.ttl_ms(location, self.now));
+                let (modified, ttl_ms) =
+                    (head.modified.at_offset(location.offset_micros), head.ttl_ms(location, self.now));
                 let payload = &record[payload_at..];
                 let (value, attributes) = (&payload[head.meta_bytes()..], head.attributes(payload));
                 let attributes = attributes.with_on_end(self.shows_on_end.then_some(head.extras.on_end));
@@ -155,6 +156,7 @@ impl<'a> PageBuilder<'a> {
 mod tests {
     use super::*;
     use crate::group::Piece;
+    use crate::group::date::StoredDate;
     use crate::group::value::Extras;
     use crate::ring::{Key, KeyRange};
     use crate::store::map::{MapBatch, MapStore};
@@ -180,7 +182,7 @@ mod tests {
             let mut record = Vec::new();
             let head = ValueHeader {
                 version: Version(tablet),
-                modified: LogTime(1_000),
+                modified: StoredDate::Relative(LogTime(1_000)),
                 deadline: Some(LogTime(9_000)),
                 extras: Extras::default(),
             };

@@ -33,7 +33,7 @@ impl Lookup {
     /// Returns true if the applier does not read the record when it has this summary of it.
     #[must_use]
     pub fn is_answered_by(&self, summary: Summary) -> bool {
-        !self.needs_value && summary.head[0] == value::FORMAT
+        !self.needs_value && value::is_plain(summary.head[0])
     }
 }
 

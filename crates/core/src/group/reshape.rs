@@ -345,11 +345,11 @@ impl<S: Store> StateMachine<S> {
                 machine.idempotency_fronts = kept;
             }
         }
-        let revision = self.state().revision;
+        let (revision, level) = (self.state().revision, self.state().feature_level);
         match (change.feed_range.or_bug(Bug::FeedNotMoved, || None), &mut colocated.created, &mut colocated.source) {
             (Some(range), Some(child), _) => child.feed = self.feed.split_off(&range),
             (Some(range), None, Some(source)) => {
-                self.feed.import(&mut source.feed, &range, revision, change.offset_micros)
+                self.feed.import(&mut source.feed, &range, revision, level, change.offset_micros)
             }
             (Some(_) | None, ..) => {}
         }

@@ -2,7 +2,6 @@
 
 use super::TabletMap;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
-use super::tablets::shifted;
 use super::value::ValueHeader;
 use crate::ring::{HASH_BYTES, KeyRange};
 use crate::store::{Read, StoreError, Visit};
@@ -66,7 +65,7 @@ impl<V: Read> SizeScan<V> {
                 };
                 read += RECORD_BYTES + record.len();
                 let bytes = (key.len() + record.len() - payload_at) as u64;
-                let size = KeySize { key, bytes, modified: shifted(head.modified, *offset_micros) };
+                let size = KeySize { key, bytes, modified: head.modified.at_offset(*offset_micros) };
                 if visit(size) == Visit::Continue && read < max_bytes {
                     return Visit::Continue;
                 }

@@ -237,6 +237,11 @@ impl<S: Store> StateMachine<S> {
         self.next_expiry.into_iter().chain(session).chain(self.next_surplus_expiry()).min()
     }
 
+    /// Returns true if any item may have a deadline, even a sealed or locked one.
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.held_expiry.is_some() || self.next_expiry().is_some()
+    }
+
     /// Like [`Self::next_expiry`], but only for the deadline indexes in the store, which do not list sessions.
     pub(super) fn next_indexed_expiry(&self) -> Option<LogTime> {
         self.next_expiry

@@ -7,8 +7,10 @@
 //! format 4: flags u8 | metadata length u8 | as flagged: deadline u64, session u128, created u64, TTL after the end u64
 //! ```
 //!
-//! A record has the first format that can hold it. Only extended puts lead to format 4.
+//! A record has the first format that can hold it. Only extended puts lead to format 4. The highest bit of the format
+//! is set if `modified` is [absolute](StoredDate).
 
+use super::date::StoredDate;
 use super::tablets::{Location, shifted};
 use crate::attributes::{Attributes, Lifetime, OnEnd};
 use crate::planted::{self, Bug};
@@ -18,10 +20,11 @@ use crate::txn::{Action, KeyRow};
 use crate::types::Version;
 use bytes::{Buf, BufMut, Bytes};
 
-pub(super) const FORMAT: u8 = 1;
+const FORMAT: u8 = 1;
 const FORMAT_WITH_DEADLINE: u8 = 2;
 const FORMAT_WITH_SESSION: u8 = 3;
 const FORMAT_WITH_FLAGS: u8 = 4;
+const ABSOLUTE_DATE: u8 = 0x80;
 
 /// The header length of a [`FORMAT`] record, in bytes.
 pub(super) const HEADER_BYTES: usize = 17;
@@ -32,12 +35,17 @@ const HAS_CREATED: u8 = 4;
 const KEPT_ON_END: u8 = 8;
 const EXPIRES_ON_END: u8 = 16;
 
-/// The header of a value record. It holds the timestamps as stored. Adding the tablet's clock offset converts them to
-/// the group's log time.
+/// Returns true if a record that begins with this byte has neither a deadline nor [`Extras`].
+pub(super) const fn is_plain(format: u8) -> bool {
+    format & !ABSOLUTE_DATE == FORMAT
+}
+
+/// The header of a value record. It holds the deadline as stored. Adding the tablet's clock offset converts it to the
+/// group's log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ValueHeader {
     pub(super) version: Version,
-    pub(super) modified: LogTime,
+    pub(super) modified: StoredDate,
     pub(super) deadline: Option<LogTime>,
     pub(super) extras: Extras,
 }
@@ -105,9 +113,13 @@ impl ValueHeader {
             (HAS_SESSION, 0) => FORMAT_WITH_SESSION,
             _ => FORMAT_WITH_FLAGS,
         };
-        out.push(format);
+        let (date_bit, modified) = match self.modified {
+            StoredDate::Absolute(date) => (ABSOLUTE_DATE, date),
+            StoredDate::Relative(date) => (0, date),
+        };
+        out.push(format | date_bit);
         out.put_u64_le(self.version.0);
-        out.put_u64_le(self.modified.0);
+        out.put_u64_le(modified.0);
         if format == FORMAT_WITH_FLAGS {
             out.extend([flags, meta_bytes]);
         }
@@ -123,8 +135,10 @@ impl ValueHeader {
     pub(super) fn parse(record: &[u8]) -> Option<(Self, usize)> {
         let (mut fixed, mut rest) = record.split_at_checked(HEADER_BYTES)?;
         let (format, version, modified) = (fixed.get_u8(), Version(fixed.get_u64_le()), LogTime(fixed.get_u64_le()));
+        let modified =
+            if format & ABSOLUTE_DATE == 0 { StoredDate::Relative(modified) } else { StoredDate::Absolute(modified) };
         let plain = Self { version, modified, deadline: None, extras: Extras::default() };
-        let (flags, meta_bytes) = match format {
+        let (flags, meta_bytes) = match format & !ABSOLUTE_DATE {
             FORMAT => return Some((plain, HEADER_BYTES)),
             FORMAT_WITH_DEADLINE => (HAS_DEADLINE, 0),
             FORMAT_WITH_SESSION => (HAS_SESSION, 0),
@@ -162,7 +176,7 @@ impl ValueHeader {
 
     /// Returns the row of a record in the tablet at `location`. The remaining TTL is computed from the log time `now`.
     pub(super) fn row(&self, location: Location, now: LogTime, mut payload: Bytes) -> KeyRow {
-        let (modified, attributes) = (location.group_time(self.modified), self.attributes(&payload));
+        let (modified, attributes) = (self.modified.at_offset(location.offset_micros), self.attributes(&payload));
         payload.advance(self.meta_bytes());
         KeyRow { version: self.version, modified, ttl_ms: self.ttl_ms(location, now), value: payload, attributes }
     }
@@ -179,7 +193,7 @@ pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>)
     out.clear();
     let Some((head, payload_at)) = ValueHeader::parse(record) else { return out.extend_from_slice(record) };
     let head = ValueHeader {
-        modified: shifted(head.modified, offset_micros),
+        modified: head.modified.shifted(offset_micros),
         deadline: head.deadline.map(|deadline| shifted(deadline, offset_micros)),
         ..head
     };
@@ -198,7 +212,8 @@ mod tests {
             [(1, None, None, &[][..]), (2, Some(LogTime(9)), None, &[9]), (3, None, session, &[7, 8])]
         {
             let (extras, mut record) = (Extras { session, ..Extras::default() }, Vec::new());
-            ValueHeader { version: Version(5), modified: LogTime(6), deadline, extras }.put_record(b"v", &mut record);
+            ValueHeader { version: Version(5), modified: StoredDate::Relative(LogTime(6)), deadline, extras }
+                .put_record(b"v", &mut record);
             let numbers = [5_u64, 6].iter().chain(fields).flat_map(|number| number.to_le_bytes());
             assert_eq!(record, Vec::from_iter([format].into_iter().chain(numbers).chain(*b"v")));
         }
@@ -208,6 +223,7 @@ mod tests {
         #[test]
         fn record_round_trips_and_shifts_and_truncated_header_fails(
             [deadline, nonce, created]: [Option<u32>; 3], on_end in 0..3_usize, meta: Option<u8>, value: Vec<u8>,
+            is_absolute: bool,
         ) {
             let extras = Extras {
                 session: nonce.map(|nonce| SessionId { nonce: nonce.into(), created: Version(5) }),
@@ -217,7 +233,9 @@ mod tests {
             };
             let head = |offset| {
                 let deadline = deadline.map(|deadline| LogTime(u64::from(deadline) + offset));
-                ValueHeader { version: Version(u64::MAX - 1), modified: LogTime(6 + offset), deadline, extras }
+                let relative = StoredDate::Relative(LogTime(6 + offset));
+                let modified = if is_absolute { StoredDate::Absolute(LogTime(6)) } else { relative };
+                ValueHeader { version: Version(u64::MAX - 1), modified, deadline, extras }
             };
             let payload = [&vec![7; extras.meta_bytes.into()][..], &value].concat();
             let (mut record, mut moved) = (Vec::new(), Vec::new());

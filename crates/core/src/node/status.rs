@@ -38,6 +38,8 @@ pub struct ReplicaStatus {
     pub pending: u64,
     /// The remaining time of a leader's lease; zero at other replicas.
     pub lease: std::time::Duration,
+    /// At a leader, the time for which the oldest expired item has waited for its deletion; zero at other replicas.
+    pub expiry_delay: std::time::Duration,
     /// The progress of the rebuild, from the start of a quarantine until the replica has caught up.
     pub rebuild: Option<RebuildStatus>,
 }
@@ -78,6 +80,7 @@ impl Node {
             flushed: replica.state.flushed,
             configuration: replica.state.configuration.clone(),
             rebuild: replica.state.rebuild_status(lacks_space, now.instant, &self.config),
+            expiry_delay: replica.as_leader().map(|it| it.expiry_delay(&replica.state, now)).unwrap_or_default(),
             pending: if leads { replica.state.cursor.through.0.saturating_sub(replica.state.decided.0) } else { 0 },
             lease: if leads {
                 replica.state.read_gate.permit().remaining(now.instant)

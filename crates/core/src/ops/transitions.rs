@@ -27,8 +27,8 @@ pub(crate) const TRANSFER_MICROS: i64 = 250_000;
 ///
 /// Imported tablet pieces carry the offset, and only pieces with equal offsets can be joined. A small offset is mostly
 /// the time since the source group's vote, so it is rounded to zero or to `CLOCK_STEP_MICROS`. Rounding down moves
-/// deadlines earlier, but the expiry grace period keeps the keys from expiring early.
-fn round_offset(offset_micros: i64) -> i64 {
+/// deadlines earlier, so the target's leader then stops its log time for as long.
+pub(crate) fn round_offset(offset_micros: i64) -> i64 {
     match offset_micros {
         offset if offset.abs() >= CLOCK_STEP_MICROS => offset,
         offset if offset > TRANSFER_MICROS => CLOCK_STEP_MICROS,

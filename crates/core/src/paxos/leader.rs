@@ -14,6 +14,7 @@
 //! piggybacked on the next message. In lease mode, every message also renews the lease ([`crate::paxos::lease`]).
 
 mod activity;
+mod expiry;
 mod holds;
 mod log_time;
 mod pauses;
@@ -25,6 +26,7 @@ mod streaming;
 mod tally;
 
 pub(crate) use activity::Activity;
+pub(crate) use log_time::SLEW;
 pub(crate) use peer::Peer;
 pub(crate) use streaming::MemberState;
 
@@ -42,6 +44,7 @@ use crate::replica::{Context, Replica, ReplicaState};
 use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, RequestId, Slot};
 use bytes::Bytes;
+use expiry::Expiring;
 use holds::Holds;
 use pauses::Pauses;
 use reads::PendingRead;
@@ -111,16 +114,14 @@ pub(crate) struct Leader {
     pub(crate) heartbeat_at: Instant,
     pub(crate) rounds: Rounds,
     /// Each proposed entry adds elapsed time to log time, the group's replicated clock. This field is the local instant
-    /// up to which the elapsed time has been added.
-    clocked_at: Option<Instant>,
+    /// up to which the elapsed time has been added. It is in the future while log time is ahead.
+    clocked_at: Instant,
     /// For each unapplied slot, the total log time that this ballot has added up to that slot, in microseconds.
     advances: VecDeque<(Slot, u64)>,
     advanced_micros: u64,
     /// The log time at the beginning of this ballot. It is `None` until the leader has applied its barrier entry.
     log_time_base: Option<u64>,
-    /// True if the applied state has a key with a TTL.
-    expires: bool,
-    expiry_asked: bool,
+    expiring: Expiring,
     pub(crate) count: Count,
     pub(crate) change: Option<MembershipChange>,
     /// The learners of `change` whose first snapshot request waits; see [`Leading::is_joining`].
@@ -174,12 +175,11 @@ impl Leader {
             lease_after: Instant(0),
             heartbeat_at: now,
             rounds: Rounds::default(),
-            clocked_at: Some(entered_at),
+            clocked_at: entered_at,
             advances: VecDeque::new(),
             advanced_micros: 0,
             log_time_base: None,
-            expires: true,
-            expiry_asked: false,
+            expiring: Expiring::default(),
             count: Count::Idle,
             change: None,
             early_pulls: BTreeSet::new(),
@@ -380,8 +380,7 @@ impl Leading<'_> {
         self.request_expired(cx);
         let applied = self.state.applied;
         let log_time = self.state.report.as_ref().map(|report| report.log_time);
-        let expires = self.state.report.as_ref().is_none_or(|report| report.next_expiry.is_some());
-        (self.leader.expires, self.leader.applied_at) = (expires, Some(cx.now.instant));
+        self.leader.applied_at = Some(cx.now.instant);
         let mut sum = None;
         while let Some((slot, total)) = self.leader.advances.front().copied() {
             if slot > applied {

@@ -1,7 +1,7 @@
 //! The in-memory part of a replica's log: the unapplied entries, except for the backlog of a rebuild, and a bounded
 //! cache of applied ones. It also tracks the size of the entries that are only on disk.
 
-use crate::entry::Entry;
+use crate::entry::{Entry, EntryClock};
 use crate::types::{Ballot, Slot};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,6 +11,9 @@ const COPIED_BYTES: usize = 1024;
 
 /// The granularity at which the size of the log on disk is tracked.
 const STRETCH_BYTES: usize = 1 << 20;
+
+/// The number of entries whose clock readings are kept after they have left memory.
+const KEPT_CLOCKS: usize = 16;
 
 /// Accepted entries by slot.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +25,8 @@ pub struct Log {
     /// The entries written since the process started, summarized in consecutive stretches of about `STRETCH_BYTES`.
     /// Each element holds a stretch's last slot and its size in bytes.
     stretches: VecDeque<(Slot, usize)>,
+    /// The clock readings of the entries that left memory last, newest first.
+    dropped_clocks: VecDeque<EntryClock>,
 }
 
 impl Log {
@@ -151,12 +156,21 @@ impl Log {
         after
     }
 
+    /// Returns the known clock readings of the entries up to `slot`, newest first.
+    pub(crate) fn clocks_through(&self, slot: Slot) -> impl Iterator<Item = EntryClock> {
+        let in_memory = self.entries.range(..=slot).rev().map(|(_, (_, entry))| entry.clock);
+        in_memory.chain(self.dropped_clocks.iter().copied())
+    }
+
     fn drop_memory(&mut self, through: Slot) {
         while let Some(first) = self.entries.first_entry() {
             if *first.key() > through {
                 break;
             }
-            self.bytes -= first.remove().1.weight();
+            let (_, entry) = first.remove();
+            self.bytes -= entry.weight();
+            self.dropped_clocks.truncate(KEPT_CLOCKS - 1);
+            self.dropped_clocks.push_front(entry.clock);
         }
     }
 }

@@ -18,6 +18,7 @@ fn status(group: u64, role: &'static str, applied: u64, decided: u64) -> Replica
         configuration: None,
         pending: 0,
         lease: Duration::ZERO,
+        expiry_delay: Duration::ZERO,
         rebuild: None,
     }
 }

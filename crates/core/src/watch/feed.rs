@@ -11,7 +11,7 @@ use crate::attributes::Attributes;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, KeyRange, Position};
 use crate::time::Instant;
-use crate::types::{Slot, Version};
+use crate::types::{FeatureLevel, Slot, Version};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -242,9 +242,16 @@ impl Feed {
         moved
     }
 
-    /// Takes over the history of `range` from the feed of its previous owner. `revision` is that of the new owner,
-    /// whose log time is `offset_micros` ahead.
-    pub(crate) fn import(&mut self, source: &mut Self, range: &KeyRange, revision: Version, offset_micros: i64) {
+    /// Takes over the history of `range` from the feed of its previous owner. `revision` and `level` are those of the
+    /// new owner, whose log time is `offset_micros` ahead.
+    pub(crate) fn import(
+        &mut self,
+        source: &mut Self,
+        range: &KeyRange,
+        revision: Version,
+        level: FeatureLevel,
+        offset_micros: i64,
+    ) {
         if !self.is_subscribed() && !source.is_subscribed() {
             return;
         }
@@ -261,11 +268,7 @@ impl Feed {
             let floor = floor.or_bug(Bug::ImportedRangeCountsAsComplete, || Some(Version(0)));
             self.segments.insert(start, Segment { floor, ..segment });
         }
-        for record in &mut moved.records {
-            if let ChangeKind::Put { modified, .. } = &mut record.change.kind {
-                modified.0 = modified.0.wrapping_add_signed(offset_micros);
-            }
-        }
+        moved.records.iter_mut().for_each(|record| super::ttl::shift(&mut record.change.kind, offset_micros, level));
         let own = self.records.drain(..).filter(|record| !range.contains(&record.position));
         let mut records: Vec<Record> = own.chain(moved.records).collect();
         records.sort_by_key(|record| record.change.revision);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use scatter_core::Input;
 use scatter_core::effects::ApplierTask;
 use scatter_core::entry::EntryKind;
-use scatter_core::group::Limits;
+use scatter_core::group::{ExpiryList, Limits};
 use scatter_core::txn::{Action, OpResult, Routes, TxnOutcome};
 use scatter_core::types::{FeatureLevel, GroupId};
 
@@ -31,7 +31,11 @@ pub(super) fn advance(ring: &mut Ring, millis: u64) {
 /// Returns the body of the `Expire` entry that the leader would propose.
 fn due(ring: &mut Ring, group: GroupId) -> Bytes {
     let task = ApplierTask::Expired { group, due: ring.state(group).log_time };
-    let Input::Expired { body, .. } = ring.applier.execute(&task, ring.now).unwrap().inputs.remove(0) else { panic!() };
+    let Input::Expired { list: ExpiryList { body, .. }, .. } =
+        ring.applier.execute(&task, ring.now).unwrap().inputs.remove(0)
+    else {
+        panic!()
+    };
     body
 }
 

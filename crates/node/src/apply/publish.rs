@@ -33,6 +33,10 @@ impl Worker {
         for group in &done.moved {
             self.applier.on_tablets_published(*group);
         }
+        // The remaining TTLs in the answers below count from the refreshed log time.
+        for group in done.inputs.iter().filter_map(machine_report).map(|(group, _)| group) {
+            self.refresh_stats(group);
+        }
         let (had_long_polls, now) = (!self.services.waits.is_empty(), crate::clock::instant());
         self.services.on_applied(&self.applier, &done, |applier, group| leads(&self.serving, applier, group), now);
         if had_long_polls {
@@ -44,9 +48,6 @@ impl Worker {
         self.dispatch_transactions();
         self.services.feed_watches(&mut self.applier, &done, crate::clock::instant());
         self.answer_polls();
-        for group in done.inputs.iter().filter_map(machine_report).map(|(group, _)| group) {
-            self.refresh_stats(group);
-        }
         // The driver need not be woken if only the applied slot has advanced. It must be woken if data has moved
         // between groups.
         results.quiet &= done.moved.is_empty() && done.is_progress_only;

@@ -361,6 +361,11 @@ fn replicas() -> Vec<SampledMetric<Scrape>> {
             |scrape: &Scrape| min(scrape.stats(|of| &of.idempotency_horizon)),
         ),
         SampledMetric::gauge(
+            "scatter_expiry_delay_seconds",
+            "Longest time for which an expired key or session has awaited its deletion at a local leader.",
+            |scrape: &Scrape| scrape.led().map(|status| status.expiry_delay).max().unwrap_or_default().as_secs_f64(),
+        ),
+        SampledMetric::gauge(
             "scatter_most_group_voters",
             "Highest voter count of any local group.",
             |scrape: &Scrape| max(scrape.voters()),

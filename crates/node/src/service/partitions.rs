@@ -10,7 +10,7 @@ use crate::serving::ReplicaView;
 use crate::thread_pool::ThreadPool;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use scatter_core::group::{Census, SLICE_BYTES};
+use scatter_core::group::{Census, SLICE_BYTES, date_of_write};
 use scatter_core::ring::{KeyRange, MAX_POSITION_BYTES};
 use scatter_core::store::{Store as _, StoreError};
 use scatter_core::types::{GroupId, Version};
@@ -142,7 +142,8 @@ impl NodeService {
     fn run_census(&self, replica: &ReplicaView, query: &PartitionQuery) -> Option<Finished> {
         // The revision is read before the view, so that it is not newer.
         let (revision, stats) = (replica.revision(), &replica.stats);
-        let started = Census::start(self.serving.store.view(), replica.group, query, stats.log_time(), stats.growth());
+        let now = date_of_write(replica.level, stats.log_time(), crate::clock::now().wall);
+        let started = Census::start(self.serving.store.view(), replica.group, query, now, stats.growth());
         let (range, partitions) = match started.transpose()? {
             Ok(mut census) => loop {
                 if let Some(result) = run_paced(PAUSE, || census.advance(SLICE_BYTES)).transpose() {

@@ -228,14 +228,20 @@ impl TxnCommand {
         }
     }
 
-    /// Returns true if the command may write data that expires.
-    pub fn may_set_deadline(&self) -> bool {
-        let has_ttl = |action: &Action| {
+    /// Returns the number of writes with a TTL, in both branches.
+    #[must_use]
+    pub fn keys_with_ttl(&self) -> usize {
+        let has_ttl = |action: &&Action| {
             matches!(action, Action::Add { ttl_ms: Some(_), .. })
                 || matches!(action.lifetime(), Some(Lifetime::Unbound { ttl_ms: Some(_) }))
         };
+        self.part().map_or(0, |part| part.actions().filter(has_ttl).count())
+    }
+
+    /// Returns true if the command may write data that expires.
+    pub fn may_set_deadline(&self) -> bool {
         match self {
-            Self::Commit { commit } => commit.idempotency.is_some() || commit.part.actions().any(has_ttl),
+            Self::Commit { commit } => commit.idempotency.is_some() || self.keys_with_ttl() > 0,
             Self::Resolve { decision, .. } => decision.is_some(),
             Self::Session { command } => {
                 matches!(

@@ -139,7 +139,7 @@ impl World {
     }
 
     /// Asks the leader on `host` to transfer leadership to node `to`.
-    pub(super) fn submit_leader_transfer(&mut self, host: usize, group: GroupId, to: NodeId) -> CheckResult {
+    pub(crate) fn submit_leader_transfer(&mut self, host: usize, group: GroupId, to: NodeId) -> CheckResult {
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         let promised = process.node.leadership(group).map(|(_, promised)| promised);
         let pending = match promised.filter(|_| process.node.id() != to) {

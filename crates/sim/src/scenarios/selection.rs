@@ -97,7 +97,8 @@ fn draw_staged(plan: &Plan) -> Option<Scenario> {
         Profile::HandOver => &[Scenario::ManyChildren, Scenario::TwoImpairedVoters, Scenario::BusySource],
         Profile::Partitions if plan.policies.is_none() => {
             let extra = [Scenario::DroppedTime, Scenario::LeftOutLane];
-            return scenario.or_else(|| random.permille(500).then(|| *random.pick(&extra)));
+            let scenario = scenario.or_else(|| random.permille(500).then(|| *random.pick(&extra)));
+            return scenario.or(Some(Scenario::TrueClocks));
         }
         Profile::Disks if plan.policies.is_none() => {
             let scenario = scenario.or_else(|| random.permille(200).then_some(Scenario::FullTarget));

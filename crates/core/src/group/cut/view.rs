@@ -2,6 +2,7 @@
 
 use crate::attributes::OnEnd;
 use crate::cut::CutCursor;
+use crate::group::date::{StoredDate, date_of_write};
 use crate::group::layout::{self, Keyspace, corrupt};
 use crate::group::tablets::{Location, MAX_DEADLINE};
 use crate::group::value::{Extras, NewValue, ValueHeader};
@@ -9,7 +10,7 @@ use crate::group::{StateMachine, TabletMap, read_page};
 use crate::planted::{Bug, OrBug};
 use crate::scan::{Page, PageLimits};
 use crate::store::{RangeScan, Store, StoreError, Visit};
-use crate::time::LogTime;
+use crate::time::{LogTime, Wall};
 use crate::txn::{Action, Decision, TxnId, parse_number};
 use crate::types::Version;
 use std::borrow::Cow;
@@ -22,6 +23,7 @@ struct CommittedWrite {
     action: Action,
     version: Version,
     location: Location,
+    modified: StoredDate,
 }
 
 /// A pinned view of the store, with everything that is needed to read it after the replica has changed or gone.
@@ -35,8 +37,14 @@ pub struct CutView<V> {
 }
 
 impl<V> CutView<V> {
-    /// Pins the current state of `machine`.
-    pub(crate) fn pin<S: Store<View = V>>(machine: &StateMachine<S>, decisions: &[(TxnId, Decision)]) -> Self {
+    /// Pins the current state of `machine`, whose last entry has the clock reading `wall`.
+    pub(crate) fn pin<S: Store<View = V>>(
+        machine: &StateMachine<S>,
+        decisions: &[(TxnId, Decision)],
+        wall: Wall,
+    ) -> Self {
+        let level = machine.state().feature_level;
+        let date = date_of_write(level, machine.state().log_time, wall);
         let (tablets, decisions) = (machine.readable_tablets(), BTreeMap::from_iter(decisions.iter().copied()));
         let writes = machine.transactions().intents().filter_map(|intent| {
             let (decision, position) = (*decisions.get(&intent.id)?, intent.key.position());
@@ -44,7 +52,8 @@ impl<V> CutView<V> {
             let action = action.or_bug(Bug::CutAppliesLateIntent, || intent.write(decision.branch))?.clone();
             let location = tablets.find(&position.0)?.location();
             let at = layout::data_key(location.tablet, Keyspace::Values, &position.0);
-            Some((at, CommittedWrite { action, version: decision.version, location }))
+            let modified = StoredDate::new(date, level, location);
+            Some((at, CommittedWrite { action, version: decision.version, location, modified }))
         });
         Self { writes: writes.collect(), view: machine.store().view(), tablets, log_time: machine.state().log_time }
     }
@@ -119,7 +128,7 @@ impl CommittedWrite {
             Some(self.location.stored_time(deadline))
         };
         let record = |payload: &[u8], deadline, extras| {
-            let (mut record, modified) = (Vec::new(), self.location.stored_time(now));
+            let (mut record, modified) = (Vec::new(), self.modified);
             ValueHeader { version: self.version, modified, deadline, extras }.put_record(payload, &mut record);
             record
         };

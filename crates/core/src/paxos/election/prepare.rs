@@ -233,6 +233,7 @@ impl Replica {
             // Cancel any snapshot fetch, because the promises have supplied the missing entries.
             self.state.fetch = None;
         }
+        let entered_at = self.state.after_excess(entered_at, cx.now);
         let leader = Leader::new(ballot, self.state.followers(), first, adopted, entered_at, cx);
         self.role = Role::Leader(Box::new(leader));
         self.if_leading(|leading| leading.propose_barrier(cx));

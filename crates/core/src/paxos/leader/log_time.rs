@@ -1,15 +1,20 @@
-//! Advances log time (the group's replicated clock) at the leader, and proposes the deletion of keys whose TTL has
-//! expired.
+//! Advances log time (the group's replicated clock) at the leader.
+//!
+//! Log time may lose time, but must not gain any while a deadline exists, or that deadline would pass early. Two events
+//! put it ahead all the same: an entry of a former leader that covers time which is already counted, and a range
+//! transfer that rounds its offset down. The leader then stops log time until real time has caught up. The grace period
+//! of expiry covers the *excess* in the meantime.
 
-use super::{COMMAND_OVERHEAD, Leader};
-use crate::effects::ApplierTask;
+use super::Leader;
+use crate::codec::Decode as _;
 use crate::entry::{DiskSpace, EntryClock, EntryKind};
 use crate::group::session::grace;
-use crate::group::{EXPIRY_GRACE_MICROS, GroupState};
+use crate::ops::Decide;
+use crate::ops::transitions::round_offset;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
-use crate::time::LogTime;
+use crate::time::{Instant, LogTime, Now, nanos};
 use crate::types::{FeatureLevel, Slot, Version};
 use bytes::Bytes;
 use std::time::Duration;
@@ -18,11 +23,18 @@ use std::time::Duration;
 const MAX_WALL_MICROS: u64 = 253_402_300_799_000_000;
 
 /// To approach the wall clock, log time runs faster or slower than real time by at most the fraction `1 / SLEW`.
-const SLEW: u64 = 20;
+pub(crate) const SLEW: u64 = 20;
 
-/// Replaces `SLEW` as long as any key has a TTL. Adjusting log time then lengthens or shortens a TTL by at most the
+/// Replaces `SLEW` as long as a deadline exists. Log time then only slows down, which lengthens a TTL by at most the
 /// fraction `1 / SLEW_WITH_DEADLINES`.
 const SLEW_WITH_DEADLINES: u64 = 2_000;
+
+/// The largest excess that a new leader accepts from the wall clock readings in its log. A larger one means that the
+/// wall clocks differ.
+const MAX_EXCESS_MICROS: u64 = 500_000;
+
+/// The maximum number of entries that a new leader examines for an excess.
+const MAX_EXAMINED_ENTRIES: usize = 10_000;
 
 /// The maximum amount that an entry adds to log time while earlier entries are undecided. After a leader change, such
 /// an entry can follow another leader's entry that accounts for the same period of time. That period then counts twice,
@@ -40,23 +52,73 @@ const IDLE_CLOCK_ENTRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// The interval of the no-op entries that advance log time, in a group whose keys have a TTL.
 const CLOCK_ENTRY_INTERVAL: Duration = Duration::from_secs(60);
 
+impl ReplicaState {
+    /// Returns the local instant from which a new leader counts time. It is later than `accounted_until` if log time
+    /// has advanced further than the wall clock since one of the last entries. The leader thus inherits an excess,
+    /// whichever leader caused it.
+    pub(crate) fn after_excess(&self, accounted_until: Instant, now: Now) -> Instant {
+        let limit = accounted_until.after(Duration::from_micros(MAX_EXCESS_MICROS));
+        let (mut from, mut advanced) = (accounted_until, 0_u64);
+        for clock in self.log.clocks_through(self.cursor.through).take(MAX_EXAMINED_ENTRIES) {
+            let lead_micros = clock.revision.0.wrapping_add(advanced).wrapping_sub(now.wall.0).cast_signed();
+            let counted_until = Instant(now.instant.0.saturating_add_signed(lead_micros.saturating_mul(1_000)));
+            if counted_until <= limit {
+                from = from.max(counted_until);
+            }
+            advanced = advanced.saturating_add(clock.advance_micros);
+            if advanced > MAX_EXCESS_MICROS {
+                break;
+            }
+        }
+        from.or_bug(Bug::ExcessNotInherited, || accounted_until)
+    }
+}
+
 impl Leader {
-    /// Returns the microseconds that the next entry adds to log time, and the resulting log time if known.
-    fn advance(&self, cx: &Context<'_>) -> (u64, Option<LogTime>) {
-        let Some(clocked_at) = self.clocked_at else { return (0, None) };
-        let elapsed = crate::time::nanos(cx.now.instant.since(clocked_at)) / 1_000;
-        let Some(base) = self.log_time_base else { return (elapsed, None) };
-        let plain = base.saturating_add(self.advanced_micros).saturating_add(elapsed);
-        let wall = cx.now.wall.0.min(MAX_WALL_MICROS);
-        let slew = elapsed / if self.expires { SLEW_WITH_DEADLINES } else { SLEW };
-        let advance = if wall > plain { elapsed + slew.min(wall - plain) } else { elapsed - slew.min(plain - wall) };
-        let advance = advance.or_bug(Bug::LogTimeJumps, || elapsed + wall.saturating_sub(plain));
-        (advance, Some(LogTime(base.saturating_add(self.advanced_micros).saturating_add(advance))))
+    /// Returns the log time of the last proposed entry, if known.
+    fn proposed_log_time(&self) -> Option<LogTime> {
+        self.log_time_base.map(|base| LogTime(base).after_micros(self.advanced_micros))
+    }
+
+    /// Returns the microseconds that the next entry adds to log time.
+    fn advance(&self, state: &ReplicaState, now: Now) -> u64 {
+        let elapsed = nanos(self.unrecorded_time(now)) / 1_000;
+        let Some(last) = self.proposed_log_time() else { return elapsed };
+        let (plain, wall) = (last.after_micros(elapsed).0, now.wall.0.min(MAX_WALL_MICROS));
+        let has_deadlines = state.report.as_ref().is_none_or(|report| report.has_deadlines);
+        let slew = elapsed / if has_deadlines { SLEW_WITH_DEADLINES } else { SLEW };
+        // An entry that is not applied yet may set a deadline.
+        let may_gain = !has_deadlines && state.applied == state.cursor.through;
+        let advance = if wall < plain {
+            elapsed - slew.min(plain - wall)
+        } else if may_gain.or_bug(Bug::LogTimeGainsOnDeadlines, || true) {
+            elapsed + slew.min(wall - plain)
+        } else {
+            elapsed
+        };
+        advance.or_bug(Bug::LogTimeJumps, || elapsed + wall.saturating_sub(plain))
+    }
+
+    /// Returns the current log time without any excess, if known.
+    pub(super) fn log_time_at(&self, state: &ReplicaState, now: Now) -> Option<LogTime> {
+        let next = self.proposed_log_time()?.after_micros(self.advance(state, now));
+        Some(LogTime(next.0.saturating_sub(self.excess_micros(now))))
+    }
+
+    fn excess_micros(&self, now: Now) -> u64 {
+        nanos(self.clocked_at.since(now.instant)).div_ceil(1_000)
+    }
+
+    /// Returns the end of the excess if the next internal entry must wait for it. The child of a split starts with an
+    /// empty log, so it could not inherit the excess.
+    pub(super) fn split_waits_until(&self, now: Now) -> Option<Instant> {
+        (self.queued_kinds().next() == Some(EntryKind::Split) && self.clocked_at > now.instant)
+            .then_some(self.clocked_at)
     }
 
     /// Returns true if the next entry would add too much time to follow an undecided entry.
     pub(super) fn has_large_advance(&self, state: &ReplicaState, cx: &Context<'_>) -> bool {
-        let elapsed = self.unrecorded_time(cx);
+        let elapsed = self.unrecorded_time(cx.now);
         let is_large = if state.report.as_ref().is_some_and(|report| report.feature_level >= FeatureLevel::SESSIONS) {
             let settled = self.advances.iter().rfind(|(slot, _)| *slot <= state.decided.next());
             let pipelined = self.advanced_micros - settled.map_or(0, |(_, total)| *total);
@@ -67,8 +129,8 @@ impl Leader {
         is_large.or_bug(Bug::TimeAdvancePipelined, || false)
     }
 
-    fn unrecorded_time(&self, cx: &Context<'_>) -> Duration {
-        self.clocked_at.map_or(Duration::ZERO, |at| cx.now.instant.since(at))
+    fn unrecorded_time(&self, now: Now) -> Duration {
+        now.instant.since(self.clocked_at)
     }
 
     pub(super) fn clock(&mut self, slot: Slot, state: &ReplicaState, cx: &Context<'_>) -> EntryClock {
@@ -79,19 +141,30 @@ impl Leader {
             // later no-op adds the elapsed time instead.
             self.queue_internal(EntryKind::Noop, Bytes::new());
         } else {
-            (advance_micros, _) = self.advance(cx);
-            self.clocked_at = Some(cx.now.instant);
+            advance_micros = self.advance(state, cx.now);
+            self.clocked_at = self.clocked_at.max(cx.now.instant);
         }
         self.advanced_micros = self.advanced_micros.saturating_add(advance_micros);
         self.advances.push_back((slot, self.advanced_micros));
         EntryClock { revision: Version(cx.now.wall.0.min(MAX_WALL_MICROS)), advance_micros }
     }
+
+    /// Stops log time for as long as the rounding in a `TransferDecide` entry shortens the imported deadlines.
+    /// Postdates the entry's `clock` by that excess, so that a later leader finds it.
+    pub(super) fn withhold_rounding(&mut self, decide: &Bytes, clock: &mut EntryClock, now: Now) {
+        let sealed_range = Decide::from_all(decide.clone()).ok().and_then(|decide| decide.commit);
+        let Some((own, sealed_range)) = self.proposed_log_time().zip(sealed_range) else { return };
+        let offset = own.0.wrapping_sub(sealed_range.log_time.0).cast_signed();
+        let lost = u64::try_from(offset - round_offset(offset)).unwrap_or(0).or_bug(Bug::RoundingNotWithheld, || 0);
+        self.clocked_at = self.clocked_at.max(now.instant.after(Duration::from_micros(lost)));
+        clock.revision.0 += self.excess_micros(now);
+    }
 }
 
 impl Leading<'_> {
-    /// Returns the log time that an entry proposed now would have, if known.
+    /// Returns the current log time without any excess, if known.
     pub(crate) fn log_time_now(&self, cx: &Context<'_>) -> Option<LogTime> {
-        self.leader.advance(cx).1
+        self.leader.log_time_at(self.state, cx.now)
     }
 
     /// Proposes a periodic no-op to record elapsed time, which otherwise exists only in the members' memory.
@@ -99,7 +172,7 @@ impl Leading<'_> {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         let every = if expires { CLOCK_ENTRY_INTERVAL } else { IDLE_CLOCK_ENTRY_INTERVAL };
         let every = if self.is_session_ending(cx) { grace::TICK } else { every };
-        let late = self.leader.unrecorded_time(cx) >= every;
+        let late = self.leader.unrecorded_time(cx.now) >= every;
         // If no key in the group has a TTL, skip the no-op as long as any member's disk is full. The no-ops of many
         // idle groups would use up the disk reserve.
         let fits = || {
@@ -131,42 +204,9 @@ impl Leading<'_> {
     /// proposed, so its election would otherwise extend every TTL by the time since then.
     pub(super) fn on_member_restarted(&mut self, cx: &Context<'_>) {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
-        if expires && self.leader.unrecorded_time(cx) > cx.config.heartbeat && self.leader.internal_queue.is_empty() {
-            self.leader.queue_internal(EntryKind::Noop, Bytes::new());
-        }
-    }
-
-    /// Asks the state machine for expired keys, unless an expiry is already in progress.
-    pub(super) fn request_expired(&mut self, cx: &mut Context<'_>) {
-        let in_flight = self.is_in_flight(EntryKind::Expire);
-        let in_flight =
-            in_flight.or_bug(Bug::ExpiryOnlyWhenIdle, || in_flight || self.state.applied < self.state.cursor.through);
-        let sealed = |state: &GroupState| state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
-        let report = self.state.report.as_ref();
-        let report = report.or_bug(Bug::SealStopsExpiry, || report.filter(|report| !sealed(&report.state)));
-        let next_expiry = report.and_then(|report| report.next_expiry);
-        let group = self.state.name.group;
-        if let (Some(next), (_, Some(now))) = (next_expiry, self.leader.advance(cx))
-            && let due = LogTime(now.0.saturating_sub(EXPIRY_GRACE_MICROS))
-            && next <= due
-            && !in_flight
-            && !self.leader.expiry_asked
+        if expires && self.leader.unrecorded_time(cx.now) > cx.config.heartbeat && self.leader.internal_queue.is_empty()
         {
-            self.leader.expiry_asked = true;
-            cx.effects.tasks.push(ApplierTask::Expired { group, due });
-        }
-    }
-
-    /// Proposes the deletion of the expired keys that the state machine has listed.
-    pub(crate) fn on_expired(&mut self, body: Bytes, next_expiry: Option<LogTime>) {
-        self.leader.expiry_asked = false;
-        if let Some(report) = &mut self.state.report {
-            // Remember the next deadline, so that an empty result does not trigger another request.
-            report.next_expiry = next_expiry;
-        }
-        // Propose nothing if the list of keys is empty. An encoded empty list contains only its length prefix.
-        if body.len() > COMMAND_OVERHEAD {
-            self.leader.queue_internal(EntryKind::Expire, body);
+            self.leader.queue_internal(EntryKind::Noop, Bytes::new());
         }
     }
 }

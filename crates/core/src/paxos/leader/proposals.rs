@@ -33,7 +33,7 @@ const MAX_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 const FINISHING_QUEUE_FACTOR: usize = 2;
 
 impl Leading<'_> {
-    /// Queues a client's command, or rejects it if the disks or the queue are full.
+    /// Queues a client's command, or rejects it if the disks or the queue are full, or if expiry is behind.
     pub(crate) fn on_propose(&mut self, request: RequestId, command: Bytes, cx: &mut Context<'_>) {
         if self.leader.disk_space < DiskSpace::Enough {
             self.update_disk_space(cx);
@@ -58,6 +58,8 @@ impl Leading<'_> {
             Some(Refused::Overloaded)
         } else if command.len() > MAX_ENTRY_BYTES - ENTRY_MARGIN {
             Some(Refused::Invalid("the command is larger than an entry".to_owned()))
+        } else if !self.leader.expiring.admit(&command) {
+            Some(Refused::Overloaded)
         } else {
             None
         };
@@ -133,8 +135,8 @@ impl Leading<'_> {
                 self.propose(EntryKind::Commands, body, waiting, cx);
                 continue;
             }
-            if pause_end.is_some() {
-                self.leader.lingers_until = pause_end;
+            if let Some(end) = pause_end.or_else(|| self.leader.split_waits_until(cx.now)) {
+                self.leader.lingers_until = Some(end);
                 return;
             }
             if let Some((kind, body)) = self.leader.internal_queue.pop_front() {
@@ -193,7 +195,10 @@ impl Leading<'_> {
         cx: &mut Context<'_>,
     ) -> Slot {
         let slot = self.state.cursor.through.next();
-        let clock = self.leader.clock(slot, self.state, cx);
+        let mut clock = self.leader.clock(slot, self.state, cx);
+        if kind == EntryKind::TransferDecide {
+            self.leader.withhold_rounding(&body, &mut clock, cx.now);
+        }
         let ballot = self.leader.ballot;
         if !waiting.is_empty() {
             if planted::on(Bug::ReplyBeforeDecided) {

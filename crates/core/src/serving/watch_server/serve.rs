@@ -47,9 +47,7 @@ impl<V> Served<V> {
             Self::Listing(listing) => listing.log_time = listing.log_time.max(now),
             Self::Reply(reply) => {
                 for change in reply.batch.iter_mut().flat_map(|batch| &mut batch.changes) {
-                    if let ChangeKind::Put { modified, ttl_ms: Some(ttl_ms), .. } = &mut change.kind {
-                        *ttl_ms = ttl_ms.saturating_sub(now.0.saturating_sub(modified.0) / 1_000).max(1);
-                    }
+                    crate::watch::ttl::make_remaining(&mut change.kind, now);
                 }
             }
         }

@@ -85,7 +85,8 @@ fn cut_expires_when_the_log_time_of_every_group_has_passed_its_ttl() {
     let mut ring = with_cut();
     ring.advance_log_time(FIRST, 1_000);
     renew(&mut ring, TTL_MS);
-    for (group, millis, open) in [(SECOND, 2 * TTL_MS, 1), (FIRST, TTL_MS - 1, 1), (FIRST, 1, 0)] {
+    // Log time can run 5 % fast.
+    for (group, millis, open) in [(SECOND, 2 * TTL_MS, 1), (FIRST, TTL_MS + TTL_MS / 20 - 1, 1), (FIRST, 1, 0)] {
         ring.advance_log_time(group, millis);
         ring.applier.expire_cuts(at(0));
         assert_eq!(ring.open_cuts().len(), open);

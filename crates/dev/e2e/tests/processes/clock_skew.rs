@@ -7,11 +7,12 @@ use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
 use scatter_e2e::watches::Watch;
 use scatter_e2e::workload::Workload;
+use std::net::SocketAddr;
 
 /// The workload counts as making progress once this many more writes, and as many reads, have succeeded.
 const PROGRESS: u64 = 40;
 
-fn put_with_ttl(to: std::net::SocketAddr, key: &str, ttl: &str) {
+fn put_with_ttl(to: SocketAddr, key: &str, ttl: &str) {
     wait::until_true("a write with a time to live", || {
         let path = format!("/v1/kv/{key}?ttl={ttl}");
         let request = Request::new("PUT", &path).with_body(b"x");
@@ -70,6 +71,14 @@ fn clock_skew_preserves_linearizability_and_ttls() {
     workload.finish(&addresses);
 }
 
+/// Returns the year of a key's date. `Last-Modified` is never in the future, so only a scan shows the stored date.
+fn year_of(address: SocketAddr, key: &str) -> u32 {
+    wait::until("the date of a key", || {
+        let reply = http::get(address, &format!("/v1/kv?prefix={key}")).ok().filter(|it| it.status == 200)?;
+        reply.json()["keys"][0]["modified"].as_str()?[..4].parse().ok()
+    })
+}
+
 #[test]
 fn cluster_created_under_a_wrong_clock_dates_later_writes_correctly() {
     let mut cluster = Cluster::prepare(1, &[]);
@@ -82,20 +91,31 @@ fn cluster_created_under_a_wrong_clock_dates_later_writes_correctly() {
     wait::until_true("level 8", || node.status()["replicas"][0]["feature_level"].as_u64() >= Some(8));
     shim.shift_wall(node, 0);
     node.restart();
-    // `Last-Modified` is never in the future, so only a scan shows the stored date.
-    let year = |key: &str| -> u32 {
-        wait::until("the date of a key", || {
-            let reply = http::get(node.http, &format!("/v1/kv?prefix={key}")).ok().filter(|it| it.status == 200)?;
-            reply.json()["keys"][0]["modified"].as_str()?[..4].parse().ok()
-        })
-    };
     wait::until_true("a write is dated by the corrected clock", || {
         put_with_ttl(node.http, "after", "1h");
-        (9..=10).contains(&year("before").saturating_sub(year("after")))
+        (9..=10).contains(&year_of(node.http, "before").saturating_sub(year_of(node.http, "after")))
     });
     assert!(get_with_retries(node.http, "before").is_some());
     let mut watch = Watch::live(node.http, "prefix=k/");
     put_with_ttl(node.http, "k/1", "1h");
     let event = watch.read_until("changes");
     assert!(event["changes"][0]["ttl_ms"].as_u64().is_some_and(|ms| ms.abs_diff(3_600_000) < 600_000), "{event}");
+}
+
+#[test]
+fn writes_after_a_long_outage_have_the_right_date_and_ttl() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let Some(shim) = Shim::build(cluster.dir(), "long outage") else { return };
+    let node = &mut cluster.nodes[0];
+    node.start();
+    put_with_ttl(node.http, "before", "1h");
+    wait::until_true("level 10", || node.status()["replicas"][0]["feature_level"].as_u64() >= Some(10));
+    shim.shift_wall(node, 10 * 365 * 86_400);
+    node.restart();
+    assert!(get_with_retries(node.http, "before").is_some());
+    let mut watch = Watch::live(node.http, "prefix=k/");
+    put_with_ttl(node.http, "k/1", "1h");
+    let event = watch.read_until("changes");
+    assert!(event["changes"][0]["ttl_ms"].as_u64().is_some_and(|ms| ms.abs_diff(3_600_000) < 600_000), "{event}");
+    assert!((9..=10).contains(&(year_of(node.http, "k/1") - year_of(node.http, "before"))));
 }
