@@ -48,7 +48,7 @@ def test_a_large_state_survives_backup_and_restore(cluster: Cluster, shell: Shel
     shell.output(f"tofu init; {APPLY}")
     chunks = SCATTER.call("GET kv/tofu/demo/tfstate.?keys").body
     cluster.disturb(chunks[1])
-    # The backup includes a held lock, which must be free after the restore.
+    # The backup includes a held lock, which must be free once its lock delay has passed after the restore.
     shell.write("waiting.tf", WAITING)
     interrupted = shell.spawn(APPLY)
     interrupted.expect("Executing:")
@@ -61,4 +61,4 @@ def test_a_large_state_survives_backup_and_restore(cluster: Cluster, shell: Shel
         assert SCATTER.call("GET kv/tofu/demo").status == 404
         shell.run("restore", "backups")
         assert shell.output("tofu output -raw large") == text
-        assert "1 added, 0 changed" in shell.output(f"touch proceed; {APPLY}")
+        assert "1 added, 0 changed" in shell.output(f"touch proceed; {APPLY} -lock-timeout=2m")

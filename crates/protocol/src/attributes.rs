@@ -66,7 +66,7 @@ impl Attributes {
         self.0.as_ref()?.0.session
     }
 
-    /// Returns the action on a bound key when its session ends. Only watches report it, and only from release 0.3.0.
+    /// Returns the action on a bound key when its session ends. Only watches and cuts report it.
     #[must_use]
     pub fn on_end(&self) -> Option<OnEnd> {
         self.0.as_ref()?.1

@@ -122,11 +122,12 @@ impl Period {
     }
 }
 
-/// Returns true if a cut would contain a value, though without its session. `on_end` is `None` for an unbound key. The
-/// put of any other value counts as a delete.
+/// Returns true if a backup, an export or a salvage contains a value. Loading such a copy counts as the end of the
+/// value's session, so the value is then unbound, and has the TTL of [`OnEnd::ttl_ms`]. `on_end` is `None` for an
+/// unbound key. In a chain, the put of any other value counts as a delete.
 #[must_use]
 pub fn is_backed_up(on_end: Option<OnEnd>) -> bool {
-    matches!(on_end, None | Some(OnEnd::Keep)).or_bug(Bug::ChainDropsKeptKeys, || on_end.is_none())
+    (on_end != Some(OnEnd::Delete)).or_bug(Bug::ChainDropsKeptKeys, || on_end.is_none())
 }
 
 /// Returns the TTL at the time `at_ms` of a value that was received with `ttl_ms`, or `None` if it has passed.

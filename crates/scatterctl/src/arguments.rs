@@ -289,7 +289,7 @@ pub(crate) struct Export {
     /// Output file, which appears only when the export is complete [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    /// Leaves out the keys that are bound to a session, such as locks, which an import would make permanent
+    /// Leaves out all keys that are bound to a session [default: only those that end with it, such as locks]
     #[arg(long)]
     pub(crate) skip_session_keys: bool,
     /// Resumes an interrupted export to --file
@@ -310,14 +310,17 @@ pub(crate) struct Import {
     /// Removes this prefix, such as etcd's leading slash, from the keys that have it
     #[arg(long, value_name = "PREFIX")]
     pub(crate) strip_prefix: Option<OsString>,
-    /// Imports keys that have an etcd lease, with this time to live [default: skips them]
+    /// Imports keys that have an etcd lease or a session, with this time to live [default: skips them]
     #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
     pub(crate) lease_ttl: Option<Duration>,
     /// Validates the input and counts its keys, without contacting the cluster
     #[arg(long, conflicts_with = "resume")]
     pub(crate) dry_run: bool,
-    /// Skips keys that already exist
+    /// Replaces keys that have a different value [default: keeps them, and exits with 4]
     #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// Skips keys that already exist, whatever their value, and exits with 0
+    #[arg(long, conflicts_with = "overwrite")]
     pub(crate) create: bool,
     /// Accepts an export without its last line or page, such as one that was filtered or split
     #[arg(long)]

@@ -1,5 +1,6 @@
 //! The bulk commands (`scan`, `du`, `export`, `import` and `delete --prefix`) and their shared helpers.
 
+mod bound;
 mod checkpoint;
 mod delete;
 mod detect_format;
@@ -13,6 +14,7 @@ mod scan;
 mod usage;
 mod writer;
 
+pub(crate) use bound::parse_on_end;
 pub(crate) use delete::delete_all;
 pub(crate) use export::export;
 #[cfg(feature = "fuzz")]
@@ -21,10 +23,11 @@ pub(crate) use import::import;
 pub(crate) use pacer::Pacer;
 pub(crate) use scan::scan;
 pub(crate) use usage::{Du, du};
-pub(crate) use writer::{Write, Writer};
+pub(crate) use writer::{Existing, Write, Writer, conditional_txn, has_content};
 
 use crate::error::{Exit, Failure};
 use crate::escape;
+use crate::output::counted;
 use crate::remote::encoded;
 use crate::response::{self, HttpResponse};
 use crate::server::Effect;
@@ -61,6 +64,9 @@ pub(crate) struct Row {
     created: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
+    /// Only the rows of watches have this field.
+    #[serde(skip_serializing)]
+    on_end: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     meta: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -207,7 +213,7 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
 }
 
 pub(crate) fn key_count(keys: u64) -> String {
-    format!("{keys} key{}", if keys == 1 { "" } else { "s" })
+    counted(keys, "key")
 }
 
 pub(crate) fn invalid_row(text: String) -> Failure {

@@ -4,6 +4,7 @@ use crate::error::{Exit, Failure};
 use crate::escape;
 use clap::ValueEnum;
 use serde_json::Value;
+use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 
 /// The number of rows that a listing buffers before printing, so that column widths can be computed.
@@ -156,6 +157,11 @@ pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     } else {
         Err(Failure::new(Exit::Error, "cancelled; nothing was done"))
     }
+}
+
+/// Returns a number with a noun in the singular or plural, such as `1 group`.
+pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
 #[cfg(test)]

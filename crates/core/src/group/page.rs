@@ -30,7 +30,7 @@ pub fn read_page(
     build_page(view, tablets, PageBuilder::new(scan, limits, now))
 }
 
-/// Like [`read_page`], for the listing of a watch. Its bound keys have their `on_end`.
+/// Like [`read_page`], for a cut or the listing of a watch. Its bound keys have their `on_end`.
 pub(crate) fn read_watched_page(
     view: &impl RangeScan,
     tablets: &TabletMap,

@@ -47,7 +47,9 @@ impl<S: Store> StateMachine<S> {
             }
             if is_backed_up(header.extras.session.map(|_| header.extras.on_end)) {
                 let payload = Bytes::copy_from_slice(&record[payload_at..]);
-                visit(Finding::Current(key, header.row(piece.location(), self.state().log_time, payload)));
+                let mut row = header.row(piece.location(), self.state().log_time, payload);
+                row.ttl_ms = row.ttl_ms.or(header.extras.on_end.ttl_ms());
+                visit(Finding::Current(key, row));
             } else {
                 visit(Finding::Bound(key));
             }

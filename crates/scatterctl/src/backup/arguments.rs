@@ -97,6 +97,9 @@ pub(crate) struct Undo {
     /// Also reverts the keys in doubt, whose changes may lie just before --from or just after --to
     #[arg(long)]
     pub(super) include_doubtful: bool,
+    /// Reverts key by key, and skips keys that have changed again or are in doubt; this can divide a transaction
+    #[arg(long)]
+    pub(super) partial: bool,
     /// Skips the confirmation prompt, which appears only on a terminal
     #[arg(short, long)]
     pub(super) yes: bool,

@@ -6,7 +6,7 @@ use super::store::Store;
 use super::{blocking, error, joined, sha256};
 use crate::duration::MAX_TTL_MS;
 use crate::error::Failure;
-use crate::keys::{Write, meta_of, printable};
+use crate::keys::{Write, meta_of, parse_on_end, printable};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -169,8 +169,8 @@ pub(super) struct Line<'a> {
     meta_base64: Option<String>,
     ttl_ms: Option<u64>,
     version: Option<u64>,
-    /// Only changes have these two fields.
     on_end: Option<Text<'a>>,
+    /// Only changes have this field.
     deleted: Option<Text<'a>>,
 }
 
@@ -190,20 +190,14 @@ impl Line<'_> {
     /// Converts a key or a change whose TTL counts from `received_ms`.
     pub(super) fn into_row(self, received_ms: u64) -> Result<Row, String> {
         let key = Key::new(owned_bytes("key", self.key, self.key_base64)?).map_err(|why| why.to_string())?;
-        let on_end = self.on_end.map(|Text(text)| match text.strip_suffix("ms").and_then(|ms| ms.parse().ok()) {
-            Some(ttl_ms) => Ok(OnEnd::Expire { ttl_ms }),
-            None if text == "keep" => Ok(OnEnd::Keep),
-            None if text == "delete" => Ok(OnEnd::Delete),
-            None => Err("`on_end` is invalid"),
-        });
-        let on_end = on_end.transpose()?;
+        let on_end = self.on_end.map(|Text(text)| parse_on_end(&text)).transpose()?;
         let has_value = self.deleted.is_none() && is_backed_up(on_end);
         Ok(Row {
             position: key.position().0.into(),
             version: self.version.ok_or("`version` is missing")?,
             value: if has_value { Some(owned_bytes("value", self.value, self.value_base64)?) } else { None },
             meta: meta_of(&self.meta, &self.meta_base64)?,
-            ttl_ms: self.ttl_ms,
+            ttl_ms: self.ttl_ms.or(on_end.and_then(OnEnd::ttl_ms)),
             received_ms,
             has_session: on_end.is_some(),
             is_expiry: self.deleted.is_some_and(|Text(cause)| cause == "expired"),

@@ -13,7 +13,7 @@ use super::store::Store;
 use super::timeline::{Side, Timeline};
 use super::{error, inspect, prefix_bytes, sha256, unwritten};
 use crate::error::{Exit, Failure};
-use crate::keys::{Pacer, Write, Writer, bulk_exit_code, has_keys, key_count, printable, progress};
+use crate::keys::{Existing, Pacer, Write, Writer, bulk_exit_code, has_keys, key_count, printable, progress};
 use crate::output::{Output, print_stderr};
 use crate::remote::Remote;
 use crate::response;
@@ -246,7 +246,7 @@ impl<'a> Job<'a> {
         let (pacer, bar) = (Pacer::persistent(self.remote), progress("restoring", Some(keys)));
         let job = format!("restore {} to the prefix `", self.backup);
         let job = [job.as_bytes(), &self.selection.to, b"`"].concat();
-        let (writer, bar) = (Writer::new(&pacer, false, &job), bar.with_position(self.done.keys));
+        let (writer, bar) = (Writer::new(&pacer, Existing::Replace, &job), bar.with_position(self.done.keys));
         let write_file = async |writes: Result<Vec<Write>, Failure>| {
             let writes = writes?;
             writer.write_all(&writes, |_, _| bar.inc(1)).await.map_err(|(index, Failure { exit, text, .. })| {

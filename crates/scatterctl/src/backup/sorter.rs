@@ -23,7 +23,7 @@ pub(super) struct Row {
     /// `None` for a delete, and for a key that backups leave out.
     pub(super) value: Option<Vec<u8>>,
     pub(super) meta: Vec<u8>,
-    /// The TTL that remained at `received_ms`.
+    /// The TTL that remained at `received_ms`. That of a bound key begins only when the key is restored.
     pub(super) ttl_ms: Option<u64>,
     pub(super) received_ms: u64,
     pub(super) has_session: bool,
@@ -42,7 +42,8 @@ impl Row {
 
     /// Returns the TTL that remains at a time, or `None` if the key has no TTL or has expired.
     pub(super) fn ttl_at(&self, at_ms: u64) -> Option<u64> {
-        ttl_at(self.ttl_ms?, self.received_ms, at_ms).map(|ttl_ms| ttl_ms.min(crate::duration::MAX_TTL_MS))
+        let start_ms = if self.has_session { at_ms } else { self.received_ms };
+        ttl_at(self.ttl_ms?, start_ms, at_ms).map(|ttl_ms| ttl_ms.min(crate::duration::MAX_TTL_MS))
     }
 
     pub(super) fn exists_at(&self, at_ms: u64) -> bool {

@@ -19,7 +19,7 @@ pub(super) struct Checkpoint {
     pub(super) offset: u64,
     /// The number of keys before `offset`.
     pub(super) keys: u64,
-    /// For an import: the number of keys that were skipped because they existed.
+    /// For an import: the number of keys that existed, and did not count as imported.
     pub(super) existing: u64,
     /// For an export: the cursor of the next page, or `None` if the scan is complete.
     pub(super) cursor: Option<String>,

@@ -1,6 +1,6 @@
 //! `scatterctl delete --prefix`.
 
-use super::writer::{Write, Writer};
+use super::writer::{Existing, Write, Writer};
 use super::{Pacer, Pages, Row, bulk_exit_code, invalid_row, key_count, printable, progress};
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output, confirm};
@@ -37,7 +37,7 @@ pub(crate) async fn delete_all(
     }
     let mut deleted = 0;
     if keys > 0 {
-        let writer = Writer::new(pacer, false, &[b"delete the prefix `", prefix.as_bytes(), b"`"].concat());
+        let writer = Writer::new(pacer, Existing::Replace, &[b"delete the prefix `", prefix.as_bytes(), b"`"].concat());
         let ended = delete_listed(writer, listing(), keys, &mut deleted).await;
         let rest =
             |text| format!("{text}; {} deleted so far; rerun the command to delete the rest", key_count(deleted));

@@ -2,7 +2,7 @@
 
 use super::checkpoint::{Checkpoint, io_error, with_suffix};
 use super::export_file::{self, PartialFile};
-use super::{Pacer, Pages, Row, framing, key_count, printable, progress};
+use super::{Pacer, Pages, Row, bound, framing, key_count, printable, progress};
 use crate::arguments::Export;
 use crate::error::Failure;
 use crate::output::{self, Output};
@@ -16,20 +16,20 @@ use std::path::Path;
 pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> Result<(), Failure> {
     let pacer = Pacer::new(remote);
     let pages = Pages::new(&pacer).with("prefix", export.prefix.as_ref()).with_all(export.freshness.query());
-    let mut source = Source { pages, skips_session_keys: export.skip_session_keys, session_keys: 0 };
+    let mut source = Source { pages, skips_session_keys: export.skip_session_keys, skipped: 0 };
     if let Some(file) = export.file.as_deref().filter(|file| *file != Path::new("-")) {
         let work = format!("export {}", printable(export.prefix.unwrap_or_default().as_bytes()));
         let work = if export.skip_session_keys { format!("{work} --skip-session-keys") } else { work };
         let keys = into_file(&mut source, file, work, export.resume).await?;
-        source.report_session_keys();
+        source.report_skipped();
         let message = format!("exported {} into {}", key_count(keys), file.display());
         return output.done(&json!({ "file": file.to_string_lossy(), "exported": keys }), &message);
     }
     let Some(keys) = to_standard_output(&mut source, output).await? else { return Ok(()) };
-    source.report_session_keys();
+    source.report_skipped();
     // If the prefix matched no key, suggest `--file`. The user might have meant the argument as a file name, because
     // the positional argument of `import` is a file.
-    let mistaken = export.prefix.filter(|_| keys + source.session_keys == 0).map(|prefix| printable(prefix.as_bytes()));
+    let mistaken = export.prefix.filter(|_| keys + source.skipped == 0).map(|prefix| printable(prefix.as_bytes()));
     let hint = mistaken.map(|prefix| format!(": no key starts with `{prefix}`; use --file to name an output file"));
     output::print_stderr(&format!("exported {}{}", key_count(keys), hint.unwrap_or_default()));
     Ok(())
@@ -39,27 +39,24 @@ pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> 
 struct Source<'a> {
     pages: Pages<'a>,
     skips_session_keys: bool,
-    /// The number of keys with a session that this run has seen.
-    session_keys: u64,
+    /// The number of bound keys that this run has left out.
+    skipped: u64,
 }
 
 impl Source<'_> {
     async fn next(&mut self) -> Result<Option<Vec<Row>>, Failure> {
         let Some(mut rows) = self.pages.next(u64::MAX).await? else { return Ok(None) };
-        self.session_keys += rows.iter().filter(|row| row.session.is_some()).count() as u64;
+        let scanned = rows.len();
         rows.retain(|row| !self.skips_session_keys || row.session.is_none());
+        let rows = bound::after_sessions(self.pages.pacer.remote, rows).await?;
+        self.skipped += (scanned - rows.len()) as u64;
         Ok(Some(rows))
     }
 
-    fn report_session_keys(&self) {
-        let keys = key_count(self.session_keys);
-        match (self.session_keys, self.skips_session_keys) {
-            (0, _) => {}
-            (_, true) => output::print_stderr(&format!("skipped {keys} with a session")),
-            (_, false) => output::print_stderr(&format!(
-                "warning: the export has {keys} with a session; an import makes such keys permanent, even locks, and \
-                 --skip-session-keys leaves them out"
-            )),
+    fn report_skipped(&self) {
+        let which = if self.skips_session_keys { "with a session" } else { "that the end of a session deletes" };
+        if self.skipped > 0 {
+            output::print_stderr(&format!("skipped {} {which}", key_count(self.skipped)));
         }
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn encode(rows: Vec<Row>, written: u64) -> Vec<u8> {
         if index > 0 {
             text.extend_from_slice(LINE_END);
         }
-        // An import cannot use these two fields, and earlier releases would reject them.
+        // An import cannot use `created`, and would skip a line with a session.
         Row { created: None, session: None, ..row }.write(&mut text);
         text.pop();
         if index == 0 {

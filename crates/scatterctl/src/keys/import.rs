@@ -10,7 +10,7 @@ mod source;
 
 use super::checkpoint::{Checkpoint, io_error, with_suffix};
 use super::lines::Put;
-use super::writer::{Write, Writer};
+use super::writer::{Existing, Write, Writer};
 use super::{Pacer, bulk_exit_code, key_count, printable, progress};
 use crate::arguments::{Import, ImportFormat};
 use crate::error::{Exit, Failure};
@@ -34,16 +34,23 @@ const CHUNK_KEYS: usize = 2_048;
 const CHUNK_BYTES: u64 = 32 << 20;
 /// The interval between checkpoints within a slow chunk.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of keys that are named because they have a different value.
+const MAX_NAMED_KEYS: u64 = 20;
 
 pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> Result<(), Failure> {
     let pacer = &Pacer::new(remote);
-    let writer = &Writer::new(pacer, import.create, b"import");
+    let policy = match (import.overwrite, import.create) {
+        (true, _) => Existing::Replace,
+        (false, true) => Existing::Skip,
+        (false, false) => Existing::Compare,
+    };
+    let writer = &Writer::new(pacer, policy, b"import");
     let mut importer = Importer { writer, done: Checkpoint::default(), unfinished: 0, checkpoint_path: None };
-    let (reader, plan) = importer
+    let (mut reader, plan) = importer
         .prepare(&import)
         .map_err(|failure| Failure::new(failure.exit, format!("{}; nothing was written", failure.text)))?;
     let total = plan.as_ref().map(|plan| plan.keys);
-    let plan = plan.unwrap_or_default();
+    let mut plan = plan.unwrap_or_default();
     plan.notes().for_each(|note| output::print_stderr(&note));
     let (keys, existing) = if import.dry_run {
         (plan.keys, 0)
@@ -52,10 +59,14 @@ pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> 
         if is_interactive && plan.leading_slashes.count > 0 && import.strip_prefix.is_none() && !import.resume {
             output::confirm("The keys will keep their leading slash.")?;
         }
-        importer.run(reader, total).await?;
+        importer.run(&mut reader, total).await?;
+        if total.is_none() {
+            plan.leased = reader.leased.count;
+            reader.leased_note().iter().for_each(|note| output::print_stderr(note));
+        }
         (importer.done.keys, importer.done.existing)
     };
-    if keys + plan.leased.count + plan.folders.count == 0 {
+    if keys + plan.leased + plan.folders.count == 0 {
         output::print_stderr("the input is empty: the export had no keys, or was cut off before its first byte");
     }
     let count = key_count(keys - existing);
@@ -68,11 +79,20 @@ pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> 
     let document = json!({
         "imported": keys - existing,
         "existing": existing,
-        "skipped_leased": plan.leased.count,
-        "dropped_flags": plan.flags.count,
+        "skipped_leased": plan.leased,
+        // Flags become metadata. The field remains because scripts may read it.
+        "dropped_flags": 0,
         "dry_run": import.dry_run,
     });
-    output.done(&document, &message)
+    output.done(&document, &message)?;
+    if existing == 0 || import.create {
+        return Ok(());
+    }
+    let text = format!(
+        "kept {} with a different value; pass --overwrite to replace such keys, or --create to accept them",
+        key_count(existing)
+    );
+    Err(Failure::new(Exit::ConditionFailed, text))
 }
 
 impl Import {
@@ -102,7 +122,7 @@ impl Import {
         let (found, format) = (path.metadata()?, self.format_of(&source.open()?));
         let job = format!("import {} {}.{} {}", found.len(), found.mtime(), found.mtime_nsec(), self.create);
         // The checkpoints of earlier releases have only the short form.
-        if format == ImportFormat::Scatter && self.prefix().is_empty() {
+        if format == ImportFormat::Scatter && self.prefix().is_empty() && self.lease_ttl.is_none() {
             return Ok(job);
         }
         Ok(format!("{job} {format:?} {:?} {}", self.lease_ttl, self.prefix().escape_ascii()))
@@ -155,7 +175,7 @@ impl Importer<'_> {
     }
 
     /// Writes the keys after the checkpoint.
-    async fn run(&mut self, mut reader: Reader<'_>, total: Option<u64>) -> Result<(), Failure> {
+    async fn run(&mut self, reader: &mut Reader<'_>, total: Option<u64>) -> Result<(), Failure> {
         self.save_checkpoint();
         while reader.offset() < self.done.offset && reader.next()?.is_some() {}
         self.all(reader, progress("importing", total).with_position(self.done.keys)).await?;
@@ -177,7 +197,7 @@ impl Importer<'_> {
         }
     }
 
-    async fn all(&mut self, reader: Reader<'_>, bar: ProgressBar) -> Result<(), Failure> {
+    async fn all(&mut self, reader: &mut Reader<'_>, bar: ProgressBar) -> Result<(), Failure> {
         self.in_chunks(reader, &bar).await.map_err(|Failure { exit, text, .. }| {
             let next = if self.checkpoint_path.is_some() { "; continue with --resume and the same file" } else { "" };
             let later = match self.unfinished {
@@ -192,7 +212,7 @@ impl Importer<'_> {
         })
     }
 
-    async fn in_chunks(&mut self, mut reader: Reader<'_>, bar: &ProgressBar) -> Result<(), Failure> {
+    async fn in_chunks(&mut self, reader: &mut Reader<'_>, bar: &ProgressBar) -> Result<(), Failure> {
         let (mut chunk, mut keys) = (Vec::new(), HashSet::new());
         loop {
             let next = reader.next_put();
@@ -200,7 +220,7 @@ impl Importer<'_> {
                 chunk.len() < CHUNK_KEYS && put.end - self.done.offset < CHUNK_BYTES && !keys.contains(&put.key)
             };
             if !matches!(&next, Ok(Some(put)) if fits(put)) {
-                self.write(&reader, std::mem::take(&mut chunk), bar).await?;
+                self.write(reader, std::mem::take(&mut chunk), bar).await?;
                 keys.clear();
             }
             let Some(put) = next? else { return Ok(()) };
@@ -223,6 +243,9 @@ impl Importer<'_> {
             existed[index] = Some(!is_written);
             bar.inc(1);
             while let Some(Some(existed)) = existed.get(next) {
+                if *existed && writer.existing == Existing::Compare && self.done.existing < MAX_NAMED_KEYS {
+                    bar.suspend(|| output::print_stderr(&format!("differs: {}", printable(chunk[next].key.bytes()))));
+                }
                 self.done.keys += 1;
                 self.done.existing += u64::from(*existed);
                 self.done.offset = chunk[next].end;

@@ -2,11 +2,13 @@
 
 use super::checkpoint::io_error;
 use super::framing::Marks;
-use super::{MAX_ERROR_CHARS, bytes_of, detect_format, meta_of};
+use super::{MAX_ERROR_CHARS, bytes_of, detect_format, meta_of, parse_on_end};
 use crate::duration::MAX_TTL_MS;
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
 use scatter_client::Key;
+use scatter_protocol::attributes::OnEnd;
+use scatter_protocol::chain::is_backed_up;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::io::{BufRead, Read as _};
@@ -35,10 +37,10 @@ struct Line {
     ttl_ms: Option<u64>,
     meta: Option<String>,
     meta_base64: Option<String>,
+    session: Option<IgnoredAny>,
+    on_end: Option<String>,
     #[serde(default, rename = "created")]
     _created: IgnoredAny,
-    #[serde(default, rename = "session")]
-    _session: IgnoredAny,
     #[serde(default, rename = "version")]
     _version: IgnoredAny,
     #[serde(default, rename = "modified")]
@@ -73,7 +75,8 @@ impl Lines {
         Self { input, name, line: 0, offset: 0, marks: Marks::default(), allows_incomplete }
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Put>, Failure> {
+    /// Returns the next line, and true if its key may end with a session.
+    pub(super) fn next(&mut self) -> Result<Option<(Put, bool)>, Failure> {
         loop {
             let mut raw = Vec::new();
             let read = (&mut self.input).take(MAX_LINE_BYTES).read_until(b'\n', &mut raw);
@@ -114,7 +117,7 @@ impl Lines {
         Failure::new(Exit::Error, format!("{}, line {}: {why:.MAX_ERROR_CHARS$}", self.name, self.line))
     }
 
-    fn parse(&mut self, text: &[u8]) -> Result<Put, String> {
+    fn parse(&mut self, text: &[u8]) -> Result<(Put, bool), String> {
         let text = std::str::from_utf8(text).map_err(|error| match error.error_len() {
             None => TORN_LINE,
             Some(_) => "the line is not UTF-8; save the file as UTF-8, or put binary values in `value_base64`",
@@ -129,9 +132,12 @@ impl Lines {
         let key = Key::new(bytes_of("key", &row.key, &row.key_base64)?).map_err(|error| error.to_string())?;
         let value = bytes_of("value", &row.value, &row.value_base64)?;
         let meta = meta_of(&row.meta, &row.meta_base64)?;
-        if row.ttl_ms.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
+        // The line of a scan has no `on_end`, so its key could be a lock.
+        let on_end = row.on_end.as_deref().map(parse_on_end).transpose()?.or(row.session.map(|_| OnEnd::Delete));
+        let ttl_ms = row.ttl_ms.or(on_end.and_then(OnEnd::ttl_ms));
+        if ttl_ms.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
             return Err(format!("`ttl_ms` must be null or from 1 to {MAX_TTL_MS}"));
         }
-        Ok(Put { line: self.line, key, value: value.into(), meta, ttl_ms: row.ttl_ms, end: self.offset })
+        Ok((Put { line: self.line, key, value: value.into(), meta, ttl_ms, end: self.offset }, !is_backed_up(on_end)))
     }
 }

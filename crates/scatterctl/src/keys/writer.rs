@@ -4,20 +4,22 @@
 //! identify the key that is too large, forbidden or already present. After an attempt with an unknown outcome, a batch
 //! is never split, because single writes would bypass its idempotency key.
 
-use super::{MAX_CONCURRENT_WRITES, Pacer};
+use super::{MAX_CONCURRENT_WRITES, Pacer, Row, meta_of};
 use crate::error::{Exit, Failure};
-use crate::remote::any_key_path;
+use crate::remote::{Remote, any_key_path};
 use crate::response::HttpResponse;
 use crate::server::Effect;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf as _, Bytes};
 use futures::{StreamExt as _, stream};
+use percent_encoding::percent_decode;
 use reqwest::header::IF_NONE_MATCH;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use scatter_client::Key;
 use scatter_protocol::txn::MAX_STEPS;
 use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use std::cell::Cell;
 use tokio::sync::Semaphore;
 
@@ -64,11 +66,40 @@ impl Write {
         json.push('}');
     }
 
-    fn push_if_absent(&self, json: &mut String) {
-        json.push_str(r#"{"exists":false"#);
+    /// Appends the condition that the key has this version, or is absent.
+    fn push_condition(&self, version: Option<u64>, json: &mut String) {
+        match version {
+            Some(version) => json.push_str(&format!(r#"{{"version":{version}"#)),
+            None => json.push_str(r#"{"exists":false"#),
+        }
         push_field(json, "key", self.key.bytes());
         json.push('}');
     }
+
+    /// Returns the unconditional request for this write alone.
+    pub(crate) fn request(&self, remote: &Remote) -> RequestBuilder {
+        let Some(value) = &self.value else { return remote.data_of(Method::DELETE, self.key.bytes()) };
+        let meta = Some(&self.meta[..]).filter(|meta| !meta.is_empty());
+        let ttl = self.ttl_ms.map(|ttl_ms| ("ttl", format!("{ttl_ms}ms")));
+        remote.put(any_key_path(self.key.bytes()), meta).query(ttl.as_slice()).body(value.clone())
+    }
+}
+
+/// Returns a transaction that applies the writes if each key has the given version, or is absent.
+pub(crate) fn conditional_txn<'a>(writes: impl Iterator<Item = (&'a Write, Option<u64>)> + Clone) -> String {
+    let operations = list(writes.clone(), |(write, _), json| write.push_operation(json));
+    let conditions = list(writes, |(write, version), json| write.push_condition(version, json));
+    format!(r#"{{"then":{operations},"if":{conditions}}}"#)
+}
+
+/// Returns a JSON array.
+fn list<T>(items: impl Iterator<Item = T>, push: impl Fn(T, &mut String)) -> String {
+    let mut json = "[".to_owned();
+    for (nth, item) in items.enumerate() {
+        json.push_str(if nth == 0 { "" } else { "," });
+        push(item, &mut json);
+    }
+    json + "]"
 }
 
 /// Appends a field to a JSON object: as text if that needs no escapes, and otherwise in base64.
@@ -88,10 +119,10 @@ fn push_field(json: &mut String, name: &str, bytes: &[u8]) {
 
 /// The parts of a transaction's response that a batch needs.
 #[derive(Deserialize)]
-struct Reply {
+struct Reply<T> {
     #[serde(rename = "succeeded")]
     _succeeded: bool,
-    results: Vec<OperationResult>,
+    results: Vec<T>,
 }
 
 #[derive(Deserialize)]
@@ -99,10 +130,18 @@ struct OperationResult {
     deleted: Option<bool>,
 }
 
+/// What a put does if its key exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Existing {
+    Replace,
+    Skip,
+    /// Like `Skip`, but the put counts as applied if the key has the same value and metadata.
+    Compare,
+}
+
 pub(crate) struct Writer<'a> {
     pacer: &'a Pacer<'a>,
-    /// True if puts skip keys that exist.
-    pub(crate) creates: bool,
+    pub(super) existing: Existing,
     /// Whether the server accepts transactions, or `None` before the first batch.
     has_transactions: Cell<Option<bool>>,
     /// Limits the batches in flight across concurrent calls of `write_all`.
@@ -112,10 +151,10 @@ pub(crate) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) fn new(pacer: &'a Pacer<'a>, creates: bool, job: &[u8]) -> Self {
+    pub(crate) fn new(pacer: &'a Pacer<'a>, existing: Existing, job: &[u8]) -> Self {
         Self {
             pacer,
-            creates,
+            existing,
             has_transactions: Cell::new(None),
             batch_permits: Semaphore::const_new(MAX_CONCURRENT_BATCHES),
             audit_note: Cell::new(Some(job.escape_ascii().take(MAX_NOTE_BYTES).map(char::from).collect())),
@@ -123,32 +162,30 @@ impl<'a> Writer<'a> {
     }
 
     /// Applies writes to distinct keys, in any order. `on_done` receives the index of each finished write, and true if
-    /// it changed its key. An error has the index of the write that failed.
+    /// it counts as applied. An error has the index of the write that failed.
     pub(crate) async fn write_all(
         &self,
         writes: &[Write],
         mut on_done: impl FnMut(usize, bool),
     ) -> Result<(), (usize, Failure)> {
         // A page of a prefix delete stays in one transaction, within the limits on bytes and partitions.
-        let max_keys =
-            if self.creates || writes.iter().any(|it| it.value.is_some()) { MAX_BATCH_KEYS } else { MAX_STEPS };
+        let max_keys = if writes.iter().any(|it| it.value.is_some()) { MAX_BATCH_KEYS } else { MAX_STEPS };
         // The batches have equal sizes. A node would take a small one for another client's, and slow down the rest.
         let batches = batches(writes, writes.len().div_ceil(writes.len().div_ceil(max_keys).max(1)));
         if self.has_transactions.get().is_none() && batches.len() < writes.len() {
             // Probe with a read. A server without the route may close the connection on a large body, which would leave
             // the outcome of a write unknown. The condition needs only the permission to write.
             let mut probe = r#"{"else":[],"if":["#.to_owned();
-            writes[0].push_if_absent(&mut probe);
-            self.has_transactions.set(Some(self.send_txn(probe + "]}", Effect::Read).await.is_ok()));
+            writes[0].push_condition(None, &mut probe);
+            self.has_transactions.set(Some(self.send_txn::<IgnoredAny>(probe + "]}", Effect::Read).await.is_ok()));
         }
-        let send = async |batch: Vec<usize>| (self.send_batch(writes, &batch).await, batch);
+        let send = async |batch: Vec<usize>| self.send_batch(writes, batch).await;
         let mut results = stream::iter(batches).map(&send).buffer_unordered(MAX_CONCURRENT_BATCHES);
         let mut singles = Vec::new();
-        while let Some((result, batch)) = results.next().await {
-            match result.map_err(|failure| (batch[0], failure))? {
-                Some(changed) => batch.into_iter().zip(changed).for_each(|(index, changed)| on_done(index, changed)),
-                None => singles.extend(batch),
-            }
+        while let Some(result) = results.next().await {
+            let (done, rest) = result?;
+            done.into_iter().for_each(|(index, is_applied)| on_done(index, is_applied));
+            singles.extend(rest);
         }
         singles.sort_unstable();
         let send = async |index: usize| (self.send_single(&writes[index]).await, index);
@@ -159,40 +196,63 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Returns whether each write changed its key, or `None` if the writes must be sent singly.
-    async fn send_batch(&self, writes: &[Write], batch: &[usize]) -> Result<Option<Vec<bool>>, Failure> {
-        if batch.len() == 1 || self.has_transactions.get() != Some(true) {
-            return Ok(None);
+    /// Returns the outcomes of the finished writes, and the writes that must be sent singly.
+    async fn send_batch(
+        &self,
+        writes: &[Write],
+        mut batch: Vec<usize>,
+    ) -> Result<(Vec<(usize, bool)>, Vec<usize>), (usize, Failure)> {
+        let (_permit, mut done) = (self.batch_permits.acquire().await, Vec::new());
+        while batch.len() > 1 && self.has_transactions.get() == Some(true) {
+            let selected = batch.iter().map(|index| &writes[*index]);
+            let txn = if self.existing == Existing::Replace {
+                format!(r#"{{"then":{}}}"#, list(selected, Write::push_operation))
+            } else {
+                conditional_txn(selected.map(|write| (write, None)))
+            };
+            match self.send_txn::<OperationResult>(txn, Effect::Write).await {
+                Ok(Reply { results, .. }) => {
+                    let is_changed = |nth: usize| results.get(nth).and_then(|result| result.deleted) != Some(false);
+                    done.extend(batch.drain(..).zip((0..).map(is_changed)));
+                }
+                Err(failure) if failure.exit == Exit::ConditionFailed && self.existing == Existing::Compare => {
+                    let present = self.compare_batch(writes, &batch).await;
+                    if present.is_empty() {
+                        break;
+                    }
+                    batch.retain(|index| present.binary_search_by_key(index, |(index, _)| *index).is_err());
+                    done.extend(present);
+                }
+                Err(failure) if failure.lacks_transactions() => self.has_transactions.set(Some(false)),
+                Err(failure) if is_rejection(&failure) => break,
+                Err(Failure { exit, text, .. }) => {
+                    return Err((
+                        batch[0],
+                        Failure::new(exit, format!("a batch of {} keys failed: {text}", batch.len())),
+                    ));
+                }
+            }
         }
-        let _permit = self.batch_permits.acquire().await;
-        let mut txn = String::with_capacity(2 * batch.iter().map(|index| writes[*index].size()).sum::<usize>());
-        let mut push_list = |start: &str, push_step: fn(&Write, &mut String)| {
-            for (nth, index) in batch.iter().enumerate() {
-                txn.push_str(if nth == 0 { start } else { "," });
-                push_step(&writes[*index], &mut txn);
-            }
-        };
-        push_list(r#"{"then":["#, Write::push_operation);
-        if self.creates {
-            push_list(r#"],"if":["#, Write::push_if_absent);
-        }
-        match self.send_txn(txn + "]}", Effect::Write).await {
-            Ok(Reply { results, .. }) => {
-                let is_changed = |nth: usize| results.get(nth).and_then(|result| result.deleted) != Some(false);
-                Ok(Some((0..batch.len()).map(is_changed).collect()))
-            }
-            Err(failure) if failure.lacks_transactions() => {
-                self.has_transactions.set(Some(false));
-                Ok(None)
-            }
-            Err(failure) if is_rejection(&failure) => Ok(None),
-            Err(Failure { exit, text, .. }) => {
-                Err(Failure::new(exit, format!("a batch of {} keys failed: {text}", batch.len())))
-            }
-        }
+        Ok((done, batch))
     }
 
-    async fn send_txn(&self, txn: String, effect: Effect) -> Result<Reply, Failure> {
+    /// Returns the writes whose keys exist, each with true if the key has the same content. Returns none if the read
+    /// fails, because single requests then find the cause.
+    async fn compare_batch(&self, writes: &[Write], batch: &[usize]) -> Vec<(usize, bool)> {
+        let gets = list(batch.iter(), |index, json| {
+            json.push_str(r#"{"op":"get""#);
+            push_field(json, "key", writes[*index].key.bytes());
+            json.push('}');
+        });
+        let reply = self.send_txn::<Option<Row>>(format!(r#"{{"then":{gets}}}"#), Effect::Read).await;
+        let is_same = |Write { value, meta, .. }: &Write, row: Row| {
+            row.value().ok().as_deref() == value.as_deref() && meta_of(&row.meta, &row.meta_base64).as_ref() == Ok(meta)
+        };
+        let rows = batch.iter().zip(reply.map(|reply| reply.results).unwrap_or_default());
+        rows.filter_map(|(index, row)| Some((*index, is_same(&writes[*index], row?)))).collect()
+    }
+
+    async fn send_txn<T: DeserializeOwned>(&self, txn: String, effect: Effect) -> Result<Reply<T>, Failure> {
         let (remote, body) = (self.pacer.remote, Bytes::from(txn));
         let response = self.send(|| remote.txn(body.clone()), effect).await?;
         serde_json::from_slice(&response.body).map_err(|_| remote.foreign(response.status, &response.headers, effect))
@@ -210,24 +270,34 @@ impl<'a> Writer<'a> {
         self.pacer.send(|| request().header("Idempotency-Key", &key), effect).await
     }
 
-    /// Returns true if the write changed its key.
+    /// Returns true if the write counts as applied.
     async fn send_single(&self, write: &Write) -> Result<bool, Failure> {
-        let (remote, key) = (self.pacer.remote, write.key.bytes());
         let request = || {
-            let Some(value) = &write.value else { return remote.data_of(Method::DELETE, key) };
-            let meta = Some(&write.meta[..]).filter(|meta| !meta.is_empty());
-            let ttl = write.ttl_ms.map(|ttl_ms| ("ttl", format!("{ttl_ms}ms")));
-            let request = remote.put(any_key_path(key), meta).query(ttl.as_slice());
-            let request = if self.creates { request.header(IF_NONE_MATCH, "*") } else { request };
-            request.body(value.clone())
+            let request = write.request(self.pacer.remote);
+            if self.existing == Existing::Replace { request } else { request.header(IF_NONE_MATCH, "*") }
         };
         let unchanged = if write.value.is_some() { Exit::ConditionFailed } else { Exit::NotFound };
         match self.send(request, Effect::Write).await {
             Ok(_) => Ok(true),
-            Err(failure) if failure.exit == unchanged => Ok(false),
-            Err(failure) => Err(failure),
+            Err(failure) if failure.exit != unchanged => Err(failure),
+            Err(_) if self.existing == Existing::Compare => self.compare(write).await,
+            Err(_) => Ok(false),
         }
     }
+
+    /// Returns true if the key is known to have the content of `write`. The user may lack the permission to read it.
+    async fn compare(&self, Write { key, value, meta, .. }: &Write) -> Result<bool, Failure> {
+        match self.send(|| self.pacer.remote.data_of(Method::GET, key.bytes()), Effect::Read).await {
+            Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Denied) => Ok(false),
+            current => Ok(has_content(&current?, value.as_deref(), meta)),
+        }
+    }
+}
+
+/// Returns true if the response to a key's `GET` has this value and metadata.
+pub(crate) fn has_content(current: &HttpResponse, value: Option<&[u8]>, meta: &[u8]) -> bool {
+    let header = current.headers.get("scatter-meta").map(|meta| meta.as_bytes()).unwrap_or_default();
+    value == Some(&current.body[..]) && percent_decode(header).eq(meta.iter().copied())
 }
 
 /// Returns true if Scatter or a proxy refused a batch for a reason that need not apply to each of its writes.

@@ -95,7 +95,9 @@ async fn versions_decide_what_a_restore_point_contains() {
         assert_eq!(setup.chains(target, "state").await, ["complete"]);
         assert_eq!(setup.restored(&format!("{target} --at {first}")).await, sample_with(&[]));
         assert_eq!(setup.restored(&format!("{target} --at {second}")).await, sample_with(&[("a", 200), ("b", 200)]));
-        assert_eq!(setup.restored(target).await, sample_with(&[("early", 201), ("kept", 250)]));
+        let mut expected = sample_with(&[("early", 201), ("kept", 250)]);
+        expected.insert("delayed".into(), ("250".into(), Some(15_000)));
+        assert_eq!(setup.restored(target).await, expected);
         assert_eq!(setup.restored(&format!("{target} --prefix users/")).await.len(), 20);
         finish(setup.spawn("export TZ=EET-2", &format!("restore {target} --dry-run")), Some(0), "+02:00 from").await;
     }

@@ -313,23 +313,32 @@ impl Mock {
     }
 
     fn txn(&mut self, txn: &Value) -> Response<Bytes> {
-        let puts = txn["then"].as_array().map_or(&[][..], Vec::as_slice);
-        for put in puts {
-            let bytes = |name: &str| match put[format!("{name}_base64")].as_str() {
-                Some(text) => STANDARD.decode(text).expect("base64"),
-                None => put[name].as_str().expect("a string").into(),
-            };
-            if self.max_value_bytes.is_some_and(|limit| bytes("value").len() > limit) {
-                return problem(413, "too-large");
-            }
-            let exists = self.data.contains_key(&bytes("key"));
-            if txn["if"].as_array().into_iter().flatten().any(|condition| condition["exists"] != exists) {
-                return problem(412, "condition-failed");
-            }
-            *self.writes.entry(bytes("key")).or_default() += 1;
-            self.data.insert(bytes("key"), (bytes("value"), put["ttl_ms"].as_u64()));
+        let steps = |name: &str| txn[name].as_array().map_or(&[][..], Vec::as_slice);
+        let bytes = |step: &Value, name: &str| match step[format!("{name}_base64")].as_str() {
+            Some(text) => STANDARD.decode(text).expect("base64"),
+            None => step[name].as_str().unwrap_or_default().into(),
+        };
+        if steps("then").iter().any(|put| self.max_value_bytes.is_some_and(|limit| bytes(put, "value").len() > limit)) {
+            return problem(413, "too-large");
         }
-        document(200, json!({ "succeeded": true, "results": vec![json!({}); puts.len()] }))
+        let holds = |condition: &Value| {
+            let key = bytes(condition, "key");
+            let exists = self.data.contains_key(&key);
+            condition["exists"] == exists
+                || (exists && self.writes.get(&key).is_some_and(|at| condition["version"] == *at))
+        };
+        if txn["else"].is_null() && !steps("if").iter().all(holds) {
+            return problem(412, "condition-failed");
+        }
+        for step in steps("then") {
+            *self.writes.entry(bytes(step, "key")).or_default() += 1;
+            if step["op"] == "delete" {
+                self.data.remove(&bytes(step, "key"));
+            } else {
+                self.data.insert(bytes(step, "key"), (bytes(step, "value"), step["ttl_ms"].as_u64()));
+            }
+        }
+        document(200, json!({ "succeeded": true, "results": vec![json!({}); steps("then").len()] }))
     }
 
     fn key(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
@@ -338,7 +347,8 @@ impl Mock {
             if !self.data.contains_key(&key) {
                 return problem(404, "key-not-found");
             }
-            reply(200, &[("scatter-group", "1"), ("etag", &format!("\"{}\"", self.writes[&key]))], "")
+            let etag = format!("\"{}\"", self.writes[&key]);
+            reply(200, &[("scatter-group", "1"), ("etag", &etag)], self.data[&key].0.clone())
         } else {
             // Conditions in headers are ignored, as if a proxy had dropped them.
             *self.writes.entry(key.clone()).or_default() += 1;

@@ -1,7 +1,7 @@
 //! `backup undo` with scripted changes. Most versions are far from the clock, so they tell no time.
 
 use crate::backup::follow::put;
-use crate::backup::mock::Fault::Hang;
+use crate::backup::mock::Fault::{Delay, Hang};
 use crate::backup::{Setup, finish, signal};
 use serde_json::{Value, json};
 use std::fs::File;
@@ -25,6 +25,78 @@ async fn damage(setup: &Setup) -> [String; 2] {
     [from, to]
 }
 
+/// Runs transactions with the versions 201, 202 and so on. Returns the command that undoes them.
+async fn transactions(setup: &Setup, all: &[&[&str]]) -> String {
+    let from = setup.follow_once("t").await;
+    let puts = Vec::from_iter((201..).zip(all).flat_map(|(at, keys)| keys.iter().map(move |key| (*key, at))));
+    setup.deliver(300, &Vec::from_iter(puts.iter().map(|(key, version)| put(key, *version))));
+    let to = setup.follow_once("t").await;
+    setup.take_data();
+    puts.into_iter().for_each(|(key, version)| write(setup, key, "bad", version));
+    format!("backup undo t --from {from} --to {to}")
+}
+
+fn write(setup: &Setup, key: &str, value: &str, version: u64) {
+    let mut mock = setup.mock.lock();
+    mock.data.insert(key.into(), (value.into(), None));
+    mock.writes.insert(key.into(), version);
+}
+
+fn values(setup: &Setup) -> String {
+    Vec::from_iter(setup.mock.lock().data.values().map(|(value, _)| String::from_utf8_lossy(value))).join(" ")
+}
+
+#[tokio::test]
+async fn later_write_prevents_all_writes_unless_a_partial_undo_is_requested() {
+    // The second write happens to restore the earlier value, as a transfer to a third account can.
+    for (later, message, code) in [("later", "skip    users/2", 4), ("USERS/2", "`users/1` changed together", 0)] {
+        let setup = Setup::new().await;
+        let undo = transactions(&setup, &[&["users/1", "users/2"], &["users/3"]]).await;
+        write(&setup, "users/2", later, 400);
+        for options in [" --dry-run", ""] {
+            setup.expect(4, &format!("{undo}{options}"), message).await;
+        }
+        assert_eq!(values(&setup), format!("bad {later} bad"));
+        setup.expect(code, &format!("{undo} --partial"), "restored 2 keys").await;
+        assert_eq!(values(&setup), format!("USERS/1 {later} USERS/3"));
+    }
+}
+
+#[tokio::test]
+async fn keys_that_changed_together_are_reverted_at_once_and_only_once() {
+    let setup = Setup::new().await;
+    let undo = transactions(&setup, &[&["users/1", "users/2"], &["users/2", "new"], &["users/3"]]).await;
+    setup.expect(0, &undo, "restored 3 keys and deleted 1 key").await;
+    setup.expect(0, &undo, "restored 0 keys and deleted 0 keys").await;
+    assert_eq!(values(&setup), "USERS/1 USERS/2 USERS/3");
+    assert_eq!([setup.requests("POST /v1/txn").len(), setup.requests(WRITE).len()], [1, 1]);
+}
+
+#[tokio::test]
+async fn write_after_the_check_divides_no_transaction() {
+    let setup = Setup::new().await;
+    let undo = transactions(&setup, &[&["users/1", "users/2"], &["users/2", "users/3"], &["users/4"]]).await;
+    // The transaction waits until the test removes the second fault.
+    setup.inject("POST /v1/txn", &[Delay]);
+    setup.inject("no request", &[Hang]);
+    let undo = setup.spawn("", &undo);
+    setup.wait_for_request("POST /v1/txn").await;
+    write(&setup, "users/1", "later", 400);
+    setup.mock.lock().faults.clear();
+    finish(undo, Some(4), "skipped 3 keys").await;
+    assert_eq!(values(&setup), "later bad bad USERS/4");
+}
+
+#[tokio::test]
+async fn set_that_exceeds_a_transaction_needs_a_partial_undo() {
+    for (count, code, message) in [(500, 0, "deleted 500 keys"), (501, 4, "more than one transaction can revert")] {
+        let (setup, keys) = (Setup::new().await, Vec::from_iter((0..count).map(|nth| format!("new/{nth}"))));
+        let undo = transactions(&setup, &[&Vec::from_iter(keys.iter().map(String::as_str))]).await;
+        setup.expect(code, &undo, message).await;
+        assert_eq!(setup.take_data().len(), if code == 0 { 0 } else { count });
+    }
+}
+
 #[tokio::test]
 async fn keys_in_doubt_at_either_end_are_listed_and_can_be_included() {
     let setup = Setup::new().await;
@@ -37,7 +109,9 @@ async fn keys_in_doubt_at_either_end_are_listed_and_can_be_included() {
     let [from, to] = [first, third]
         .map(|time| humantime::format_rfc3339(humantime::parse_rfc3339(&time).unwrap() + Duration::from_millis(1)));
     let undo = format!("backup undo t --from {from} --to {to}");
-    setup.expect(4, &undo, "doubt   users/1\ndoubt   users/3\nrestored 1 key").await;
+    setup.expect(4, &undo, "--include-doubtful); nothing was written").await;
+    assert!(setup.take_data().is_empty());
+    setup.expect(4, &format!("{undo} --partial"), "doubt   users/1\ndoubt   users/3\nrestored 1 key").await;
     assert_eq!(Vec::from_iter(setup.take_data().into_keys()), [b"users/2"]);
     setup.expect(0, &format!("{undo} --include-doubtful"), "restored 3 keys").await;
 }
@@ -50,6 +124,7 @@ async fn key_that_was_deleted_again_after_the_period_stays_deleted() {
     setup.follow_once("t").await;
     setup.take_data();
     setup.expect(4, &format!("backup undo t --from {from} --to {to}"), "skip    users/1").await;
+    setup.expect(4, &format!("backup undo t --from {from} --to {to} --partial"), "skip    users/1").await;
     setup.expect(2, &format!("backup undo t --from {from} --to latest"), "unfinished undo").await;
 }
 

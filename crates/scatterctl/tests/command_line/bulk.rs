@@ -98,18 +98,39 @@ async fn honours_retry_after() {
 }
 
 #[tokio::test]
-async fn an_export_warns_of_session_keys_or_skips_them() {
+async fn an_export_has_what_the_end_of_the_sessions_would_leave() {
     let server = Server::start().await;
-    let export = async |line: &[&str]| {
-        let body =
-            format!(r#"{{"keys":[{},{}],"cursor":null}}"#, row('a').replace('}', r#","session":"1"}"#), row('b'));
-        server.next_raw(200, &[("scatter-group", "1"), ("content-type", "application/json")], body);
-        server.expect(0, line, "").await
+    let bound = |key: &str| json!({ "key": key, "value": "old", "session": "1" });
+    let scan = || {
+        let rows = ["p/gone", "p/kept", "p/lock", "p/unbound", "p/week"].map(bound);
+        let rows = [&rows[..], &[json!({ "key": "plain", "value": "old" })]].concat();
+        let headers = [("scatter-group", "1"), ("content-type", "application/json")];
+        server.next_raw(200, &headers, json!({ "keys": rows, "cursor": null }).to_string());
     };
-    let (keys, log) = export(&["export"]).await;
-    assert!(keys == server.export("ab").await && log.contains("warning: the export has 1 key with a session"), "{log}");
-    let (keys, log) = export(&["export", "--skip-session-keys"]).await;
-    assert_eq!((keys, &*log), (server.export("b").await, "skipped 1 key with a session\nexported 1 key\n"));
+    let put = |key, on_end| json!({ "key": key, "value": "new", "session": "1", "on_end": on_end });
+    let changes = json!({ "changes": [
+        put("p/gone", "keep"), put("p/kept", "keep"), put("p/lock", "delete"), put("p/other", "keep"),
+        { "key": "p/unbound", "value": "new", "ttl_ms": 5 }, put("p/week", "604800000ms"),
+        { "key": "p/gone", "deleted": "request" },
+    ] });
+    scan();
+    let events = format!("event: reset\ndata: {{}}\n\nevent: changes\ndata: {changes}\n\nevent: live\ndata: {{}}\n\n");
+    server.next_raw(200, &[("content-type", "text/event-stream")], events);
+    let (lines, log) = server.expect(0, &["export"], "").await;
+    let rows = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    assert_eq!(
+        Value::from_iter(rows.map(|row| json!([row["key"], row["value"], row["ttl_ms"]]))),
+        json!([
+            ["p/kept", "new", null],
+            ["p/unbound", "new", 5],
+            ["p/week", "new", 604_800_000],
+            ["plain", "old", null]
+        ])
+    );
+    assert!(!lines.contains("session") && log.starts_with("skipped 2 keys that the end of a session deletes"), "{log}");
+    scan();
+    let (_, log) = server.expect(0, &["export", "--skip-session-keys"], "").await;
+    assert_eq!(log, "skipped 5 keys with a session\nexported 1 key\n");
     server.page("a", None);
     assert_eq!(server.expect(0, &["export"], "").await.1, "exported 1 key\n");
 }

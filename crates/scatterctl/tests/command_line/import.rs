@@ -138,14 +138,32 @@ async fn reports_dropped_data() {
     check(&input, &["-o", "json"], 0, &["a=1"], r#""skipped_leased": 2"#).await;
     check(&input, &["--lease-ttl", "2s"], 0, &["a=1", "b?ttl=2000ms=1", "c?ttl=2000ms=1"], "").await;
     for (entry, message) in [
-        (with(consul("a", "1"), "flags", u64::MAX), "Consul flags of 1 key ('a')"),
-        (with(consul("a", "1"), "flags", u64::MAX as f64), "Consul flags of 1 key"),
         (with(consul("a", "1"), "namespace", "team"), "namespace 'default/team'"),
         (consul("a\u{fffd}", "1"), "U+FFFD"),
         (etcd("a", &"x".repeat((1 << 20) + 1)), "api.maximum_value_bytes"),
         (json!({ "key": "a", "value": "1" }), "would import 1 key"),
     ] {
         check(entry.to_string(), &["--dry-run"], 0, &[], message).await;
+    }
+}
+
+#[tokio::test]
+async fn no_lock_becomes_permanent() {
+    let bound = |key, on_end: Option<&str>| json!({ "key": key, "value": "1", "session": "7", "on_end": on_end });
+    let lines = [bound("a", Some("keep")), bound("b", Some("9ms")), bound("c", Some("delete")), bound("d", None)];
+    let lines = lines.map(|line| line.to_string()).join("\n");
+    check(&lines, &[], 0, &["a=1", "b?ttl=9ms=1"], "skipping 2 keys ('c', …) with a session").await;
+    check(&lines, &["-o", "json"], 0, &["a=1", "b?ttl=9ms=1"], r#""skipped_leased": 2"#).await;
+    check(&lines, &["--lease-ttl", "1s"], 0, &["a=1", "b?ttl=9ms=1", "c?ttl=1000ms=1", "d?ttl=1000ms=1"], "").await;
+    let entries = json!([with(consul("a", "1"), "Session", ""), with(consul("lock", "1"), "Session", "7")]);
+    check(entries.to_string(), &[], 0, &["a=1"], "skipping 1 key ('lock') with a session").await;
+}
+
+#[tokio::test]
+async fn consul_flags_become_metadata() {
+    for (flags, text) in [(json!(u64::MAX - 1), u64::MAX - 1), (json!(u64::MAX as f64), u64::MAX)] {
+        let put = format!("a?meta=flags%3D{text}%2Clocks%3D0=1");
+        check(with(consul("a", "1"), "flags", flags).to_string(), &[], 0, &[&put], "imported 1 key").await;
     }
 }
 

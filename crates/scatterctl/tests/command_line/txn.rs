@@ -128,8 +128,40 @@ async fn batch_is_repeated_singly_only_after_a_definite_rejection() {
         server.problem(status, kind, true);
         server.accept(2);
         server.problem(504, "outcome-unknown", false);
-        assert!(server.expect(5, &["import"], TWO_LINES.repeat(2)).await.1.contains("line 3, key a: a batch of 2"));
+        assert!(
+            server
+                .expect(5, &["import", "--create"], TWO_LINES.repeat(2))
+                .await
+                .1
+                .contains("line 3, key a: a batch of 2")
+        );
         assert_eq!(server.take_methods(), "POST POST PUT PUT POST", "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn import_compares_existing_keys_and_replaces_them_only_on_request() {
+    let server = Server::with_transactions().await;
+    let lines = ["a", "b", "c", "d", "e"].map(|key| json!({ "key": format!("p/{key}"), "value": "1" }).to_string());
+    server.commit(json!([]));
+    server.problem(412, "condition-failed", false);
+    server.commit(json!([{ "value": "1" }, { "value": "newer" }, { "value": "1", "meta": "m" }, null, null]));
+    server.commit(json!([{}, {}]));
+    let (stdout, stderr) = server.expect(4, &["import"], lines.join("\n")).await;
+    assert_eq!(stdout, "imported 3 keys\n");
+    assert!(stderr.starts_with("differs: p/b\ndiffers: p/c\n") && stderr.contains("--overwrite"), "{stderr}");
+    let conditions = || serde_json::from_slice::<Value>(&server.last().3).expect("JSON")["if"].take();
+    assert_eq!(conditions(), json!([{ "key": "p/d", "exists": false }, { "key": "p/e", "exists": false }]));
+
+    server.commit(json!([]));
+    server.commit(json!([{}, {}, {}, {}, {}]));
+    assert_eq!(server.expect(0, &["import", "--overwrite"], lines.join("\n")).await.0, "imported 5 keys\n");
+    assert_eq!(conditions(), Value::Null);
+
+    for (current, code) in [("1", 0), ("newer", 4)] {
+        server.problem(412, "condition-failed", false);
+        server.next(200, "\"7\"", current);
+        server.expect(code, &["import"], &lines[0]).await;
     }
 }
 

@@ -15,7 +15,7 @@ mod sessions;
 
 use super::CoordinationCounts;
 use super::specification::{
-    Change, Ending, Rows, changes_of, comparable, replayed, run_transaction, run_write, without_session,
+    Change, Ending, Rows, changes_of, comparable, in_cut, replayed, run_transaction, run_write,
 };
 use crate::history::Time;
 use crate::invariants::{CheckResult, require};
@@ -151,15 +151,15 @@ impl Oracle {
         self.current.version
     }
 
-    /// I86: a cut equals the reference at one of `moments`. Of the bound keys, it has only the kept ones, unbound.
+    /// I86: a cut equals the reference at one of `moments`, without the keys that end with their session.
     /// I87: no earlier write has a version above the cut's.
     pub(super) fn check_cut(&self, moments: RangeInclusive<usize>, rows: &Rows, version: Version) -> CheckResult {
         let state = |moment| self.state(moment);
-        let in_cut = |(key, row): (Key, KeyRow)| {
-            matches!(self.journal.on_end(&key, row.version), None | Some(OnEnd::Keep))
-                .then(|| (key, without_session(row)))
+        let expected = |(key, row): (Key, KeyRow)| {
+            let on_end = self.journal.on_end(&key, row.version);
+            (on_end != Some(OnEnd::Delete)).then(|| (key, in_cut(row, on_end)))
         };
-        let is_equal = |all: Rows| all.into_iter().filter_map(in_cut).eq(rows.clone());
+        let is_equal = |all: Rows| all.into_iter().filter_map(expected).eq(rows.clone());
         let Some(matching) = moments.clone().map(state).find(|it| it.possibilities().any(is_equal)) else {
             let first = state(*moments.start());
             return require(86, false, || format!("no state in {moments:?} equals {rows:?}; the first is {first:?}"));

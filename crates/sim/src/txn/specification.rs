@@ -42,8 +42,16 @@ pub(super) fn comparable(result: OpResult, shows_session: bool) -> OpResult {
     OpResult::Got { row: Some(if shows_session { it } else { without_session(it) }) }
 }
 
-pub(super) fn without_session(row: KeyRow) -> KeyRow {
+fn without_session(row: KeyRow) -> KeyRow {
     KeyRow { attributes: Attributes::new(row.attributes.created(), meta_of(Some(&row)), None), ..row }
+}
+
+/// Returns the row that a cut has for a key that outlives its session, or has none.
+pub(super) fn in_cut(row: KeyRow, on_end: Option<OnEnd>) -> KeyRow {
+    if on_end.and_then(OnEnd::ttl_ms).is_none() {
+        return without_session(row);
+    }
+    KeyRow { ttl_ms: Some(1), attributes: row.attributes.with_on_end(on_end), ..row }
 }
 
 /// Returns the row of a key that has outlived its session.

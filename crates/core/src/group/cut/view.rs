@@ -3,10 +3,10 @@
 use crate::attributes::OnEnd;
 use crate::cut::CutCursor;
 use crate::group::date::{StoredDate, date_of_write};
-use crate::group::layout::{self, Keyspace, corrupt};
+use crate::group::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use crate::group::tablets::{Location, MAX_DEADLINE};
 use crate::group::value::{Extras, NewValue, ValueHeader};
-use crate::group::{StateMachine, TabletMap, read_page};
+use crate::group::{StateMachine, TabletMap, read_watched_page};
 use crate::planted::{Bug, OrBug};
 use crate::scan::{Page, PageLimits};
 use crate::store::{RangeScan, Store, StoreError, Visit};
@@ -63,11 +63,11 @@ impl<V: RangeScan> CutView<V> {
     /// Reads the page at `cursor`. Returns `None` if the cursor is outside the view's range. Each row has the TTL that
     /// remained at the time of the cut.
     pub fn read(&self, cursor: &CutCursor, limits: PageLimits) -> Result<Option<Page>, StoreError> {
-        read_page(&Resolved(self), &self.tablets, &cursor.scan(), limits, self.log_time)
+        read_watched_page(&Resolved(self), &self.tablets, &cursor.scan(), limits, self.log_time)
     }
 }
 
-/// The records that a view would have after its committed transactions were resolved, and without sessions.
+/// The records that a view would have after its committed transactions were resolved, and its sessions had ended.
 struct Resolved<'a, V>(&'a CutView<V>);
 
 impl<V: RangeScan> RangeScan for Resolved<'_, V> {
@@ -82,7 +82,8 @@ impl<V: RangeScan> RangeScan for Resolved<'_, V> {
         let CutView { view, log_time, writes, .. } = self.0;
         let writes = writes.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
         let mut writes = writes.map(|(at, write)| (&at[..], write)).take_while(|(at, _)| *at < end).peekable();
-        let mut visit = |at: &[u8], record: &[u8]| without_session(record).map_or(Visit::Continue, |it| visit(at, &it));
+        let mut visit =
+            |at: &[u8], record: &[u8]| self.after_session(at, record).map_or(Visit::Continue, |it| visit(at, &it));
         // Visits the new keys before a stored pair, and then that pair. `None` stands for the end of the range.
         let mut advance = |stored: Option<(&[u8], &[u8])>| {
             while let Some((at, write)) = writes.next_if(|(at, _)| stored.is_none_or(|(key, _)| *at <= key)) {
@@ -108,25 +109,35 @@ impl<V: RangeScan> RangeScan for Resolved<'_, V> {
     }
 }
 
-/// Omits a bound key, because restoring it would create a lock that nobody releases. A key that outlives its session
-/// for good is unbound instead.
-fn without_session(record: &[u8]) -> Option<Cow<'_, [u8]>> {
-    let bound = ValueHeader::parse(record).filter(|(header, _)| header.extras.session.is_some());
-    let Some((header, at)) = bound.or_bug(Bug::CutIncludesSessionKeys, || None) else { return Some(record.into()) };
-    (header.extras.on_end == OnEnd::Keep).then(|| {
-        let mut unbound = Vec::new();
-        ValueHeader { extras: header.extras.unbound(), ..header }.put_record(&record[at..], &mut unbound);
-        unbound.into()
-    })
+impl<V> Resolved<'_, V> {
+    /// Returns what the end of its session would leave of the record at the store key `at`.
+    fn after_session<'r>(&self, at: &[u8], record: &'r [u8]) -> Option<Cow<'r, [u8]>> {
+        let bound = ValueHeader::parse(record).filter(|(header, _)| header.extras.session.is_some());
+        let Some((mut header, payload_at)) = bound.or_bug(Bug::CutIncludesSessionKeys, || None) else {
+            return Some(record.into());
+        };
+        if header.extras.on_end == OnEnd::Keep {
+            header.extras = header.extras.unbound();
+        } else {
+            // The binding stays visible. It tells a continuous backup that the TTL has not begun to run.
+            let (ttl_ms, piece) = (header.extras.on_end.ttl_ms()?, self.0.tablets.find(&at[KEYSPACE_PREFIX..])?);
+            header.deadline = Some(deadline(piece.location(), self.0.log_time, ttl_ms));
+        }
+        let mut changed = Vec::new();
+        header.put_record(&record[payload_at..], &mut changed);
+        Some(changed.into())
+    }
+}
+
+/// Returns the stored deadline of a TTL that begins at the log time `now`.
+fn deadline(location: Location, now: LogTime, ttl_ms: u64) -> LogTime {
+    location.stored_time(now.after_micros(ttl_ms.saturating_mul(1_000)).min(MAX_DEADLINE))
 }
 
 impl CommittedWrite {
     /// Returns the record that a `Resolve` at the log time `now` would store in place of `stored`.
     fn record(&self, stored: Option<&[u8]>, now: LogTime) -> Result<Option<Vec<u8>>, StoreError> {
-        let deadline_after = |ttl_ms: Option<u64>| {
-            let deadline = now.after_micros(ttl_ms?.saturating_mul(1_000)).min(MAX_DEADLINE);
-            Some(self.location.stored_time(deadline))
-        };
+        let deadline_after = |ttl_ms: Option<u64>| Some(deadline(self.location, now, ttl_ms?));
         let record = |payload: &[u8], deadline, extras| {
             let (mut record, modified) = (Vec::new(), self.modified);
             ValueHeader { version: self.version, modified, deadline, extras }.put_record(payload, &mut record);

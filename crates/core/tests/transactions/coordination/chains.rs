@@ -75,7 +75,11 @@ fn restore_points_equal_cuts_through_cleanup_and_expiry() {
     let after = ring.take_mark(CutKind::Marked, 2).unwrap();
     reader.resume(&mut ring);
     reader.read(&mut ring);
-    assert_eq!(restore(&ring, &reader, &before), ["kept", "brief"]);
+    assert_eq!(restore(&ring, &reader, &before), ["kept", "released", "brief"]);
+    let pages = ring.pages(&before, PageLimits::default());
+    let rows = pages.iter().flat_map(|page| page.rows.with_attributes());
+    let lifetimes = Vec::from_iter(rows.take(2).map(|(row, attributes)| (row.ttl_ms, attributes.on_end())));
+    assert_eq!(lifetimes, [(None, None), (Some(60_000), Some(OnEnd::Expire { ttl_ms: 60_000 }))]);
     assert_eq!(restore(&ring, &reader, &after), ["kept", "released"]);
 }
 

@@ -168,8 +168,9 @@ fn imports_from_consul() {
         let flags = if key == b"app/binary" { u64::MAX } else { 0 };
         migration.call_source("PUT", &format!("/v1/kv/{}?flags={flags}", encoded(key)), value);
     }
-    let output = migration.run(recipe("### To the native API"), 0);
-    assert!(output.contains("Consul flags of 1 key ('app/binary')"), "{output}");
+    migration.run(recipe("### To the native API"), 0);
+    let meta = migration.run("scatterctl get app/binary -o json | jq -r .meta", 0);
+    assert_eq!(meta, format!("flags={},locks=0\n", u64::MAX));
     assert!(migration.take_data() == data);
     for script in [
         "jq -c '.[]' consul.json | scatterctl import",

@@ -92,10 +92,19 @@ fn exports_and_backups_carry_metadata() {
     let (source, copy) = (Setup::new(), Setup::new());
     let Session { id, .. } = Session::create(source.gateway, "1h");
     let bound = [format!("p/kept?meta=k&session={id}&on_end=keep"), format!("p/lock?session={id}")];
+    put_with_retries(source.gateway, &format!("p/week?session={id}&on_end=7d"), b"value");
+    put_with_retries(source.gateway, &format!("flat?session={id}&on_end=keep"), b"value");
     for key in ["p/plain", "p/text?meta=%22a%20b+", "?key=..&meta=%ff%00%20+", &bound[0], &bound[1]] {
         put_with_retries(source.gateway, key, b"value");
     }
     let (dir, mut expected) = (source.cluster.dir().display(), source.contents());
+    expected.retain(|row| row[0] != "p/lock");
+    let check_copy = || {
+        assert_eq!(copy.contents(), expected);
+        let [kept, week] = ["p/kept", "p/week"].map(|key| copy.json(&format!("scan {key}"))["keys"][0].take());
+        assert!(kept["session"].is_null() && kept["ttl_ms"].is_null(), "{kept}");
+        assert!(week["session"].is_null() && week["ttl_ms"].as_u64() > Some(6 * 86_400_000), "{week}");
+    };
     source.run("backup create backups", 0);
     source.run("export --file export", 0);
     assert!(!source.run("export", 0).contains(&id));
@@ -103,14 +112,12 @@ fn exports_and_backups_carry_metadata() {
     // With `--create`, the existing key `ready` turns the batch into single puts.
     for option in ["", " --create"] {
         copy.run(&format!("import {dir}/export{option}"), 0);
-        assert_eq!(copy.contents(), expected);
+        check_copy();
         copy.run("delete --yes --prefix p/", 0);
         copy.run("delete --yes --prefix .", 0);
     }
     copy.run(&format!("restore {dir}/backups --overwrite"), 0);
-    expected.retain(|row| row[0] != "p/lock");
-    assert_eq!(copy.contents(), expected);
-    assert!(copy.json("get p/kept")["session"].is_null());
+    check_copy();
 
     let cluster = Cluster::start_with(1, &[("cluster.max_feature_level", "6")]);
     let held = Setup { gateway: cluster.nodes[0].http, cluster };

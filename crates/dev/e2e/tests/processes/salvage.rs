@@ -67,7 +67,8 @@ fn a_crashed_node_yields_all_acknowledged_keys_but_no_lock() {
     node.kill();
     let Salvaged { code, lines, log } = salvage(node);
     let pairs = Vec::from_iter(lines.iter().map(|line| format!("{}={}", text(&line["key"]), text(&line["value"]))));
-    assert_eq!(pairs, ["flushed=old", "kept=holder", "logged=new", "replaced=new"], "{log}");
+    assert_eq!(pairs, ["delayed=holder", "flushed=old", "kept=holder", "logged=new", "replaced=new"], "{log}");
+    assert!(lines[0]["ttl_ms"] == 15_000 && lines[2]["ttl_ms"].is_null(), "{lines:?}");
     assert!(code == Some(0) && log.contains(r#"key of a session: {"key":"lock"}"#), "{log}");
 
     assert_eq!(run(node, &to_file).code, Some(0));

@@ -228,6 +228,7 @@ fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     assert_eq!(run("delete --prefix . --yes", 0), "deleted 2 keys\n");
     put_with_retries(gateway, "users/0007", b"newer");
     assert_eq!(run("import all.jsonl --create", 0), "imported 132 keys; 2 already existed and were skipped\n");
+    assert!(run("import all.jsonl", 4).contains("differs: users/0007\nscatterctl: kept 1 key"));
     assert_eq!(get_with_retries(gateway, "users/0007"), Some(b"newer".to_vec()));
     for key in ["?key=..", "..%2F%ff%00", "a+b%20c", "users"] {
         assert_eq!(get_with_retries(gateway, key), Some(b"\xff\x1b".to_vec()), "{key}");
@@ -242,7 +243,8 @@ fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
     assert_eq!(get_with_retries(gateway, "t/1"), None);
     let again: String = (0..50).map(|nth| format!("{{\"key\": \"t/1\", \"value\": \"{nth}\"}}\r\n\r\n")).collect();
     write(&format!("\u{feff}{}", again.trim_end()));
-    assert_eq!(run("import typed.jsonl", 0), "imported 50 keys\n");
+    assert!(run("import typed.jsonl", 4).contains("kept 49 keys with a different value"));
+    assert_eq!(run("import typed.jsonl --overwrite", 0), "imported 50 keys\n");
     assert_eq!(get_with_retries(gateway, "t/1"), Some(b"49".to_vec()), "the last line for a key must win");
 }
 
@@ -259,7 +261,7 @@ fn interrupted_import_and_export_resume() {
         |nth| json!({ "key": format!("k/{nth:04}"), "value": "x".repeat(if nth == 2_100 { 3_000 } else { 1_000 }) });
     std::fs::write(dir.join("in"), (0..2_200).map(|nth| format!("{}\n", line(nth))).collect::<String>())
         .expect("written");
-    put_with_retries(gateway, "k/0000", b"");
+    put_with_retries(gateway, "k/0000", "x".repeat(1_000).as_bytes());
     let failed = run(gateway, "import in", 1);
     assert!(failed.contains("line 2101, key k/2100") && failed.contains("; continue with --resume"), "{failed}");
     put_with_retries(gateway, "k/0000", b"since");

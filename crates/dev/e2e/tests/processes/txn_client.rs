@@ -143,7 +143,7 @@ fn commands_add_transact_import_and_delete() {
     save((0..400).map(|nth| format!("{}\n", json!({ "key": format!("k/{nth}"), "value": "v" }))).collect());
     assert_eq!(run("import in --create", 0), "imported 398 keys; 2 already existed and were skipped\n");
     assert_eq!(run("get k/2", 0), "paid");
-    assert_eq!(run("import in", 0), "imported 400 keys\n");
+    assert_eq!(run("import in --overwrite", 0), "imported 400 keys\n");
     let listed = json("scan k/ --all -o json");
     let versions: HashSet<_> = listed["keys"].as_array().expect("rows").iter().map(|row| &row["version"]).collect();
     assert!(versions.len() <= 4, "the keys of a batch share one version: {versions:?}");

@@ -1,6 +1,8 @@
 //! Compares the keys at both ends of the period.
 
 use super::edge::Edge;
+use super::links::{Changes, Links};
+use crate::backup::arguments::Undo;
 use crate::backup::chain::Chain;
 use crate::backup::data_file::Selection;
 use crate::backup::moment::{CLOCK_TOLERANCE, Moment};
@@ -25,6 +27,7 @@ pub(super) struct Difference {
 pub(super) struct Plan {
     pub(super) from: Moment,
     pub(super) to: Moment,
+    pub(super) links: Links,
     /// The keys at the outer bounds of both edges, those at the inner bounds if they differ, and the later writes.
     runs: [Option<Run>; 5],
 }
@@ -34,10 +37,10 @@ impl Plan {
         source: &Store,
         [from, to]: [Edge; 2],
         selections: &[Selection],
-        includes_doubtful: bool,
+        options: &Undo,
     ) -> Result<Self, Failure> {
         let inner = async |edge: &Edge, version| {
-            if includes_doubtful || edge.earliest == edge.latest {
+            if options.include_doubtful || edge.earliest == edge.latest {
                 return Ok(None);
             }
             edge.point.replay_through(version, selections).await.map(Some)
@@ -49,7 +52,29 @@ impl Plan {
             inner(&to, to.earliest).await?,
             Some(later_writes(source, &to, selections).await?),
         ];
-        Ok(Self { from: from.time, to: to.time, runs })
+        let mut plan = Self { from: from.time, to: to.time, links: Links::default(), runs };
+        if !options.partial {
+            plan.links = plan.link(source, [&from, &to], selections).await?;
+        }
+        Ok(plan)
+    }
+
+    async fn link(&self, source: &Store, [from, to]: [&Edge; 2], selections: &[Selection]) -> Result<Links, Failure> {
+        let mut changes = Changes::new();
+        let mut add = |row: Row| {
+            let is_wanted = from.earliest < row.version && row.version <= to.latest && !row.is_expiry;
+            if is_wanted { changes.push(row.key(), row.version) } else { Ok(()) }
+        };
+        let risk = "keys that changed together may be reverted separately";
+        read_changes(source, from, Some(to.point.time), selections, risk, &mut add).await?;
+        // A change in a gap shows only as a version in the next full backup.
+        let mut differences = self.differences().map_err(temporary_error)?;
+        while let batch = differences.next_batch().map_err(temporary_error)?
+            && !batch.is_empty()
+        {
+            batch.into_iter().try_for_each(|difference| add(difference.new)).map_err(temporary_error)?;
+        }
+        changes.link().map_err(temporary_error)
     }
 
     /// Reads from the start. Only one result may be in use.
@@ -64,31 +89,45 @@ impl Plan {
 
 /// Returns the keys that were written or deleted after the period, without their values.
 async fn later_writes(source: &Store, end: &Edge, selections: &[Selection]) -> Result<Run, Failure> {
-    let (mut sorter, origin) = (Sorter::new(MAX_BUFFER_BYTES), end.point.point.base.origin());
-    let warn = |it: Failure| print_stderr(&format!("warning: keys deleted again after --to may return: {}", it.text));
+    let mut sorter = Sorter::new(MAX_BUFFER_BYTES);
+    let visit = |row: Row| {
+        if row.version <= end.latest || row.is_expiry { Ok(()) } else { sorter.push(Row { value: None, ..row }) }
+    };
+    read_changes(source, end, None, selections, "keys deleted again after --to may return", visit).await?;
+    sorter.finish().map_err(temporary_error)
+}
+
+/// Visits at least the changes from `start` to the restore point at `end`, or else to the last one, in all chains of
+/// the cluster. A damaged chain causes a warning of `risk`.
+async fn read_changes(
+    source: &Store,
+    start: &Edge,
+    end: Option<Moment>,
+    selections: &[Selection],
+    risk: &str,
+    mut visit: impl FnMut(Row) -> io::Result<()>,
+) -> Result<(), Failure> {
+    let (origin, warn) =
+        (start.point.point.base.origin(), |it: Failure| print_stderr(&format!("warning: {risk}: {}", it.text)));
     for chain in Chain::find_all(source).await?.iter().filter(|chain| chain.cluster.is_none() || chain.is_of(origin)) {
-        if chain.last() > chain.intact_until.max(Some(end.time)) {
+        let needed = chain.times.iter().copied().find(|time| end.is_some_and(|end| *time >= end)).or(chain.last());
+        if needed > chain.intact_until.max(Some(start.time)) {
             chain.check().unwrap_or_else(warn);
         }
-        let Some(last) = chain.intact_until.filter(|last| *last > end.time) else { continue };
-        let mut is_sorter_intact = true;
-        let visit = |row: Row| {
-            if row.version <= end.latest || row.is_expiry {
-                return Ok(());
-            }
-            sorter.push(Row { value: None, ..row }).inspect_err(|_| is_sorter_intact = false).map_err(temporary_error)
-        };
+        let Some(last) = needed.min(chain.intact_until).filter(|last| *last > start.time) else { continue };
+        let mut has_visit_failed = false;
+        let visit = |row| visit(row).inspect_err(|_| has_visit_failed = true).map_err(temporary_error);
         let read = async {
-            RestorePoint::open((chain.store.clone(), last)).await?.changes_since(end.time, selections, visit).await
+            RestorePoint::open((chain.store.clone(), last)).await?.changes_since(start.time, selections, visit).await
         };
         if let Err(failure) = read.await {
-            if !is_sorter_intact {
+            if has_visit_failed {
                 return Err(failure);
             }
             warn(failure);
         }
     }
-    sorter.finish().map_err(temporary_error)
+    Ok(())
 }
 
 pub(super) struct Differences<'a>(Vec<Option<Reader<'a>>>);

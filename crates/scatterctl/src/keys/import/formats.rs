@@ -43,8 +43,8 @@ pub(super) struct Entry {
     pub(super) value: Bytes,
     pub(super) meta: Vec<u8>,
     pub(super) ttl_ms: Option<u64>,
+    /// True if the key may end with an etcd lease or a session.
     pub(super) is_leased: bool,
-    pub(super) has_flags: bool,
     /// Consul's admin partition and namespace, unless both are the default.
     pub(super) namespace: Option<String>,
     /// True if no field shows which store wrote the entry.
@@ -53,15 +53,14 @@ pub(super) struct Entry {
 
 /// A 64-bit integer. etcd's HTTP gateway writes it as a string, and `jq` may round it to beyond 64 bits.
 pub(super) struct Number {
-    /// The absolute value, which is exact up to 2^53.
+    /// The absolute value.
     pub(super) magnitude: u64,
 }
 
 impl<'de> Deserialize<'de> for Number {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let number = deserializer.deserialize_any(NumberVisitor)?;
-        let integer = (number.fract() == 0.0).then_some(Self { magnitude: number.abs() as u64 });
-        integer.ok_or_else(|| Error::custom("expected an integer"))
+        let magnitude = deserializer.deserialize_any(NumberVisitor)?;
+        magnitude.map(|magnitude| Self { magnitude }).ok_or_else(|| Error::custom("expected an integer"))
     }
 }
 
@@ -69,26 +68,26 @@ impl<'de> Deserialize<'de> for Number {
 struct NumberVisitor;
 
 impl Visitor<'_> for NumberVisitor {
-    type Value = f64;
+    type Value = Option<u64>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an integer")
     }
 
-    fn visit_f64<E: Error>(self, number: f64) -> Result<f64, E> {
-        Ok(number)
+    fn visit_f64<E: Error>(self, number: f64) -> Result<Self::Value, E> {
+        Ok((number.fract() == 0.0).then_some(number.abs() as u64))
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<f64, E> {
-        Ok(number as f64)
+    fn visit_i64<E: Error>(self, number: i64) -> Result<Self::Value, E> {
+        Ok(Some(number.unsigned_abs()))
     }
 
-    fn visit_u64<E: Error>(self, number: u64) -> Result<f64, E> {
-        Ok(number as f64)
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Self::Value, E> {
+        Ok(Some(number))
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<f64, E> {
-        Ok(text.parse().unwrap_or(f64::NAN))
+    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+        Ok(text.strip_prefix('-').unwrap_or(text).parse().ok())
     }
 }
 
@@ -130,8 +129,8 @@ struct ConsulEntry {
     namespace: Option<String>,
     #[serde(alias = "Partition")]
     partition: Option<String>,
-    #[serde(default, rename = "Session")]
-    _session: IgnoredAny,
+    #[serde(rename = "Session")]
+    session: Option<String>,
     #[serde(default, rename = "LockIndex")]
     _lock_index: IgnoredAny,
     #[serde(default, rename = "CreateIndex")]
@@ -144,11 +143,14 @@ pub(super) fn consul(text: &[u8]) -> Result<Entry, String> {
     let entry: ConsulEntry = parse(text)?;
     let scope = [&entry.partition, &entry.namespace]
         .map(|name| name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default"));
+    let flags = entry.flags.as_ref().map_or(0, |flags| flags.magnitude);
     Ok(Entry {
         key: entry.key.into(),
         value: decode("value", &entry.value.unwrap_or_default())?,
         is_ambiguous: entry.flags.is_none(),
-        has_flags: entry.flags.is_some_and(|flags| flags.magnitude != 0),
+        is_leased: entry.session.is_some_and(|session| !session.is_empty()),
+        // The Consul port reads flags in this format.
+        meta: if flags == 0 { Vec::new() } else { format!("flags={flags},locks=0").into() },
         namespace: (scope != ["default"; 2]).then(|| scope.join("/")),
         ..Entry::default()
     })

@@ -24,14 +24,14 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    fn add_if(&mut self, applies: bool, key: &[u8]) {
+    pub(super) fn add_if(&mut self, applies: bool, key: &[u8]) {
         if applies && self.count == 0 {
             self.first = shown(key);
         }
         self.count += u64::from(applies);
     }
 
-    fn note(&self, action: &str, detail: &str) -> Option<String> {
+    pub(super) fn note(&self, action: &str, detail: &str) -> Option<String> {
         let others = if self.count > 1 { ", …" } else { "" };
         (self.count > 0).then(|| format!("{action} {} ({}{others}) {detail}", key_count(self.count), self.first))
     }
@@ -42,8 +42,8 @@ impl Tally {
 pub(super) struct Plan {
     /// The number of puts.
     pub(super) keys: u64,
-    pub(super) leased: Tally,
-    pub(super) flags: Tally,
+    pub(super) leased: u64,
+    leased_note: Option<String>,
     pub(super) folders: Tally,
     pub(super) leading_slashes: Tally,
     /// The longest common prefix of the keys in `leading_slashes`, before stripping. It is shorter than each key.
@@ -65,11 +65,12 @@ impl Plan {
             has_values |= !entry.value.is_empty();
             match action {
                 Action::Put(put) => plan.add(&reader, &entry, &put).map_err(|why| reader.error(&why))?,
-                Action::SkipLeased => plan.leased.add_if(true, &entry.key),
+                Action::SkipLeased => {}
                 Action::SkipFolder => plan.folders.add_if(true, &entry.key),
             }
             bar.inc(1);
         }
+        (plan.leased, plan.leased_note) = (reader.leased.count, reader.leased_note());
         if reader.format == ImportFormat::Etcd && plan.keys > 0 && !has_values && !options.allow_empty_values {
             return Err(options.input_error(
                 "the etcd export has no values; export without --keys-only, or pass --allow-empty-values",
@@ -109,7 +110,6 @@ impl Plan {
         if reader.format == ImportFormat::Scatter {
             return Ok(());
         }
-        self.flags.add_if(entry.has_flags, key);
         self.large_values.add_if(entry.value.len() > DEFAULT_MAX_VALUE_BYTES, key);
         let is_lossy = reader.format == ImportFormat::Consul && String::from_utf8_lossy(key).contains('\u{fffd}');
         self.lossy_keys.add_if(is_lossy, key);
@@ -124,8 +124,7 @@ impl Plan {
     /// Returns the messages that the user sees before the first write.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         [
-            self.leased.note("skipping", "with an etcd lease; pass --lease-ttl DURATION to import leased keys"),
-            self.flags.note("dropping the Consul flags of", "that `consul kv import` on the Consul port would keep"),
+            self.leased_note.clone(),
             self.namespace.as_ref().map(|name| format!("dropping the Consul namespace {}", shown(name.as_bytes()))),
             self.folders.note("skipping", "with an empty value and no name after the prefix"),
             self.unprefixed.note("keeping", "without the prefix unchanged"),

@@ -2,6 +2,7 @@
 
 use super::documents::Documents;
 use super::formats::{self, Entry};
+use super::plan::Tally;
 use super::source::Stream;
 use crate::arguments::{Import, ImportFormat};
 use crate::error::{Exit, Failure};
@@ -33,6 +34,8 @@ pub(super) struct Reader<'a> {
     pub(super) format: ImportFormat,
     /// The line of the latest entry. Exports of etcd and Consul count entries instead, since they may be one line.
     number: u64,
+    /// The entries so far that were skipped for their lease or session.
+    pub(super) leased: Tally,
 }
 
 impl<'a> Reader<'a> {
@@ -48,7 +51,7 @@ impl<'a> Reader<'a> {
         } else {
             Input::Documents(Documents::new(stream.reader, options.allow_incomplete))
         };
-        Ok(Self { input, options, format, number: 0 })
+        Ok(Self { input, options, format, number: 0, leased: Tally::default() })
     }
 
     /// Returns the number of decompressed bytes that have been read.
@@ -68,6 +71,12 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Returns the message about the skipped entries.
+    pub(super) fn leased_note(&self) -> Option<String> {
+        let owner = if self.format == ImportFormat::Etcd { "an etcd lease" } else { "a session" };
+        self.leased.note("skipping", &format!("with {owner}; pass --lease-ttl DURATION to import leased keys"))
+    }
+
     /// Returns an error about the latest entry.
     pub(super) fn error(&self, why: &str) -> Failure {
         Failure::new(Exit::Error, format!("{}, {}: {why}", self.options.input_name(), self.place(self.number)))
@@ -85,14 +94,15 @@ impl<'a> Reader<'a> {
     pub(super) fn next(&mut self) -> Result<Option<(Entry, Action)>, Failure> {
         let Some(entry) = self.next_entry()? else { return Ok(None) };
         let action = self.action(&entry).map_err(|why| self.error(&format!("key {}: {why}", shown(&entry.key))))?;
+        self.leased.add_if(matches!(action, Action::SkipLeased), &entry.key);
         Ok(Some((entry, action)))
     }
 
     fn next_entry(&mut self) -> Result<Option<Entry>, Failure> {
         match &mut self.input {
-            Input::Lines(lines) => Ok(lines.next()?.map(|Put { line, key, value, meta, ttl_ms, .. }| {
+            Input::Lines(lines) => Ok(lines.next()?.map(|(Put { line, key, value, meta, ttl_ms, .. }, is_leased)| {
                 self.number = line;
-                Entry { key: Bytes::copy_from_slice(key.bytes()), value, meta, ttl_ms, ..Entry::default() }
+                Entry { key: Bytes::copy_from_slice(key.bytes()), value, meta, ttl_ms, is_leased, ..Entry::default() }
             })),
             Input::Documents(documents) => {
                 let text = documents.next().map_err(|why| {

@@ -6,7 +6,7 @@ use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::{MILLISECOND, Profile, SECOND};
 use crate::txn::calls::{Response, Sender};
 use crate::txn::phases::{OVERTIME, TIMEOUT};
-use crate::txn::specification::{Rows, row, without_session};
+use crate::txn::specification::{Rows, in_cut, row};
 use crate::txn::watches::failed;
 use crate::world::World;
 use scatter_core::attributes::Attributes;
@@ -50,7 +50,10 @@ impl Chain {
             match kind {
                 ChangeKind::Put { value, ttl_ms, .. } if is_backed_up(attributes.on_end()) => {
                     let plain = row(*version, value.clone().unwrap_or_default(), *ttl_ms);
-                    rows.insert(key.clone(), without_session(KeyRow { attributes: attributes.clone(), ..plain }))
+                    rows.insert(
+                        key.clone(),
+                        in_cut(KeyRow { attributes: attributes.clone(), ..plain }, attributes.on_end()),
+                    )
                 }
                 _ => rows.remove(key),
             };

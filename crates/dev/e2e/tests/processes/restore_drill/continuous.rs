@@ -148,6 +148,10 @@ fn undo_reverts_a_bad_deploy_across_a_gap_and_keeps_later_writes() {
     for line in ["restore a/corrupt", "restore a/deleted", "restore b/lease", "delete  a/new\n", "skip    a/later"] {
         assert!(plan.contains(line), "{plan}");
     }
+    let before = get_with_retries(gateway, "a/corrupt");
+    assert_eq!(site.expect(4, &undo, target), "skip    a/later\n");
+    assert_eq!(get_with_retries(gateway, "a/corrupt"), before);
+    let undo = format!("{undo} --partial");
     assert!(site.expect(4, &undo, target).contains("restored 3 keys and deleted 1 key"));
     assert!(site.expect(4, &undo, target).contains("restored 0 keys and deleted 0 keys"));
     let rows = scan_with_retries(gateway).into_iter().filter(|(key, _)| !key.starts_with("point/"));
@@ -175,7 +179,7 @@ fn undo_keeps_the_writes_around_a_period_between_two_restore_points() {
     follower.terminate();
     assert!(follower.wait().success());
 
-    let listed = site.expect(4, &format!("backup undo --from {from} --to {to}"), target);
+    let listed = site.expect(4, &format!("backup undo --from {from} --to {to} --partial"), target);
     let rows = scan_with_retries(site.gateway);
     assert_eq!(["early", "fixed", "order"].map(|key| rows[key].as_str()), ["good", "later", "later"]);
     // A follower that stalls for a second leaves keys in doubt.
