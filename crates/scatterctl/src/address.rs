@@ -43,6 +43,10 @@ impl Address {
         if !["http", "https"].contains(&url.scheme()) || url.query().is_some() || url.fragment().is_some() {
             return Err(format!("{name} is not of the form http://host:port or https://host:port"));
         }
+        // A slash in a password such as `12/34` turns the user name into the host, and the rest into a path.
+        if url.path().contains('@') {
+            return Err(format!("{name} has `@` in its path; write a slash in a password as %2F"));
+        }
         // Reject a URL that already contains an API path. `scatterctl` appends its own API path, and if the URL ended
         // in `/v1/kv`, the server would mistake the appended path for part of the key.
         if url.path_segments().is_some_and(|mut segments| segments.any(|segment| segment == FIRST_SEGMENT)) {
@@ -54,6 +58,12 @@ impl Address {
         let _ = url.set_username("").and_then(|()| url.set_password(None));
         Ok(Self { base, shown: url.as_str().trim_end_matches('/').to_owned(), is_local })
     }
+}
+
+/// Returns `text` without the part that holds the credentials if it is a URL, even an invalid one.
+pub(crate) fn without_credentials(text: &str) -> String {
+    let ends = text.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?.1)));
+    ends.map_or_else(|| text.to_owned(), |(scheme, host)| format!("{scheme}://…@{host}"))
 }
 
 /// Returns true if a URL's host refers to the local host.
@@ -116,7 +126,7 @@ mod tests {
             assert_eq!(shown(text).expect(text), ["http://a:1"]);
         }
         assert_eq!(shown("a:1,http://u:p@b:2").expect("a list"), ["http://a:1", "http://b:2"]);
-        for text in ["u:secret,q@a:port", "ftp://u:secret@a", "a:1,http://u:secret@b/v1"] {
+        for text in ["u:secret,q@a:port", "ftp://u:secret@a", "http://u:1/secret@a", "a:1,http://u:secret@b/v1"] {
             assert!(!shown(text).expect_err(text).contains("secret"), "{text}");
         }
         shown("a:1,").expect_err("an empty address");

@@ -2,7 +2,7 @@
 
 use crate::admin_api::{get, group_path, list, query};
 use crate::error::{Exit, Failure};
-use crate::output::{Output, cell, text_cell};
+use crate::output::{Output, cell, counted, text_cell};
 use crate::remote::Remote;
 use scatter_status::Check as Comparison;
 use serde::{Deserialize, Serialize};
@@ -76,8 +76,12 @@ pub(crate) async fn check(remote: &Remote, output: &Output, Check { mut groups }
     match (count("diverged") + count("disputed"), checks.len() - count("agreed"), checks.len()) {
         (_, _, 0) => Err(Failure::new(Exit::Unavailable, "no group is reachable")),
         (0, 0, _) => Ok(()),
-        (0, open, all) => Err(Failure::new(Exit::Unavailable, format!("{open} of {all} checks are incomplete"))),
-        (bad, _, all) => Err(Failure::new(Exit::Error, format!("replicas differ in {bad} of {all} groups"))),
+        (0, open, all) => {
+            Err(Failure::new(Exit::Unavailable, format!("{open} of {} did not finish", counted(all, "check"))))
+        }
+        (bad, _, all) => {
+            Err(Failure::new(Exit::Error, format!("replicas differ in {bad} of {}", counted(all, "group"))))
+        }
     }
 }
 

@@ -42,13 +42,17 @@ impl Connections {
         Ok((each.admin()?, self.timeout))
     }
 
-    /// Returns `scatterctl`, followed by the `--admin` flag if the user gave one. Suggested commands start with this.
+    /// Returns `scatterctl`, followed by the `--admin` flag without credentials if the user gave one. Suggested
+    /// commands start with this.
     pub(crate) fn command_prefix(&self) -> String {
-        self.admin.as_ref().map_or_else(|| "scatterctl".to_owned(), |url| format!("scatterctl --admin {url}"))
+        let Some(Ok(addresses)) = self.admin.as_deref().map(Address::parse_list) else {
+            return "scatterctl".to_owned();
+        };
+        format!("scatterctl --admin {}", Vec::from_iter(addresses.into_iter().map(|it| it.shown)).join(","))
     }
 
     /// Returns a server's URL if a flag or an environment variable sets it.
-    pub(crate) fn url(&self, server: Server) -> Option<String> {
+    fn url(&self, server: Server) -> Option<String> {
         let flag = if server == Server::Gateway { &self.gateway } else { &self.admin };
         flag.clone().or_else(|| std::env::var(server.variable()).ok())
     }

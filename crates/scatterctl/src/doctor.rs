@@ -26,7 +26,7 @@ mod write_floor;
 use crate::admin_api::{get, list, query};
 use crate::connections::Connections;
 use crate::error::{Exit, Failure};
-use crate::output::{Output, cell, text_cell};
+use crate::output::{Output, cell, counted, text_cell};
 use crate::remote::Remote;
 use advice::{Advice, advice};
 use scatter_status::{Clock, Disk, Health, NodeHealth};
@@ -148,8 +148,7 @@ pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result
     print_report(output, &findings, &notes.by_severity(), &connections.command_prefix(), &summary)?;
     match count {
         0 => Ok(()),
-        1 => Err(Failure::new(Exit::Error, "found 1 problem")),
-        count => Err(Failure::new(Exit::Error, format!("found {count} problems"))),
+        count => Err(Failure::new(Exit::Error, format!("found {}", counted(count, "problem")))),
     }
 }
 
@@ -214,7 +213,6 @@ async fn examine(
     if DISK_KINDS.iter().any(|kind| findings.0.contains_key(*kind)) {
         teams::name_largest(remote, notes).await;
     }
-    let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let counts = format!(
         "{}, {}",
         counted(nodes.iter().filter(|node| is_reachable(node)).count(), "node"),
@@ -426,7 +424,7 @@ fn next(advice: &Advice, finding: &Finding) -> String {
         return advice.next.to_owned();
     };
     format!(
-        "First seen {} s ago. If nodes were just started or restarted, wait a minute and check again. Otherwise: {}",
+        "First seen {} s ago. If nodes were just started or restarted, wait a minute and check again first. {}",
         age_ms / 1000,
         advice.next
     )
@@ -446,10 +444,11 @@ fn command(advice: &Advice, finding: &Finding, scatterctl: &str) -> String {
     }
 }
 
-/// Capitalises `text` and ends it with a full stop.
+/// Capitalises `text`, unless it starts with a URL, and ends it with a full stop.
 fn sentence(text: &str) -> String {
     let mut letters = text.chars();
-    let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
+    let first = if text.starts_with("http") { None } else { letters.next() };
+    let first: String = first.into_iter().flat_map(char::to_uppercase).collect();
     let stop = if text.ends_with('.') { "" } else { "." };
     format!("{first}{}{stop}", letters.as_str())
 }

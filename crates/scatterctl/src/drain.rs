@@ -5,7 +5,7 @@ use crate::arguments::{Drain, NodeOperation};
 use crate::connections::Connections;
 use crate::error::{Exit, Failure};
 use crate::membership::run_node_operation;
-use crate::output::{Output, cell, print_stderr};
+use crate::output::{Output, cell, counted, print_stderr};
 use crate::remote::{Remote, encoded};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -226,12 +226,12 @@ impl DrainTarget {
     fn describe(&self) -> String {
         let named = self.groups.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join(", ");
         let more = if self.groups.len() > MAX_LISTED { " …" } else { "" };
-        let (id, host, count) = (&self.id, &self.host, self.groups.len());
+        let (id, host, count) = (&self.id, &self.host, counted(self.groups.len(), "group"));
         if self.is_reachable() {
-            return format!("node {id} on {host} still hosts {count} groups: {named}{more}");
+            return format!("node {id} on {host} still hosts {count}: {named}{more}");
         }
         format!(
-            "node {id} on {host} is unreachable and a member of {count} groups: {named}{more}; restart it, or if it \
+            "node {id} on {host} is unreachable and a member of {count}: {named}{more}; restart it, or if it \
              will not come back: scatterctl remove-node {id}"
         )
     }

@@ -44,6 +44,7 @@ mod txn;
 mod usage;
 mod watch;
 
+use address::without_credentials;
 use arguments::{Arguments, Command};
 use clap::CommandFactory as _;
 use error::{Exit, Failure};
@@ -85,11 +86,12 @@ fn main() -> ExitCode {
 
 /// Prints clap's help, version or usage error, and returns the exit code.
 fn print_clap_message(message: &clap::Error) -> ExitCode {
-    // clap echoes an invalid argument without escaping control characters.
-    if message.use_stderr()
-        && std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_control))
-    {
-        output::print_stderr(message.to_string().trim_end());
+    // clap echoes an invalid argument without escaping control characters, and with the password of a URL.
+    let is_unsafe = |argument: &str| argument.contains(escape::is_control) || without_credentials(argument) != argument;
+    if message.use_stderr() && std::env::args_os().any(|argument| is_unsafe(&argument.to_string_lossy())) {
+        output::print_stderr(
+            &Vec::from_iter(message.to_string().trim_end().split('\n').map(without_credentials)).join("\n"),
+        );
         return ExitCode::from(Exit::Usage as u8);
     }
     match message.print() {

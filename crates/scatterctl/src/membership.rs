@@ -3,7 +3,7 @@
 use crate::admin_api::{execute, group_path, list, pin_from_plan, print_warnings, query};
 use crate::arguments::{Members, Migrate, NodeOperation, Recover, TransferLeader};
 use crate::error::{Exit, Failure};
-use crate::output::{Output, cell, confirm};
+use crate::output::{Output, cell, confirm, counted};
 use crate::remote::{Remote, encoded};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -131,11 +131,12 @@ pub(crate) async fn run_node_operation(
     let plan = query(remote, remote.post(&format!("{path}?dry_run=true"), body), "node").await?;
     print_warnings(&plan);
     let count = list(&plan, "groups").len() + list(&plan, "changes").len();
+    let groups = counted(count, "group");
     if arguments.dry_run {
         if output.is_json() {
             return output.json(&plan).map(|()| None);
         }
-        output.line(&format!("{count} groups have a replica on this node"))?;
+        output.line(&format!("{groups} {} a replica on this node", if count == 1 { "has" } else { "have" }))?;
         for group in list(&plan, "groups") {
             output.line(&cell(group))?;
         }
@@ -149,7 +150,7 @@ pub(crate) async fn run_node_operation(
         return Ok(None);
     }
     if !arguments.yes && what != "undrain" {
-        confirm(&format!("The members of {count} groups would change ({what} {}).", cell(&plan["node"])))?;
+        confirm(&format!("The members of {groups} would change ({what} {}).", cell(&plan["node"])))?;
     }
     execute(remote, remote.post(&path, body), "node").await.map(Some)
 }

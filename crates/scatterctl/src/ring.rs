@@ -3,7 +3,7 @@
 use crate::admin_api::{list, query, range};
 use crate::arguments::{Groups, Lookup, Nodes, Ring};
 use crate::error::{Exit, Failure};
-use crate::output::{Output, cell, print_stderr};
+use crate::output::{Output, cell, counted, print_stderr};
 use crate::remote::{Remote, encoded};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt as _;
@@ -27,8 +27,7 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
     // healthy, and that must also work for a cluster without TLS.
     let count = problems.iter().filter(|problem| problem["kind"] != "unprotected").count();
     if arguments.check && count > 0 {
-        let things = if count == 1 { "1 problem".to_owned() } else { format!("{count} problems") };
-        return Err(Failure::new(Exit::Error, format!("the ring has {things}")));
+        return Err(Failure::new(Exit::Error, format!("the ring has {}", counted(count, "problem"))));
     }
     Ok(())
 }

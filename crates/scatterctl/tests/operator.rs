@@ -278,8 +278,9 @@ async fn doctor_reports_problems_with_commands() {
     assert_eq!(commands[0], format!("{scatterctl} recover def --dry-run"));
     assert_eq!(commands[2], format!("{scatterctl} remove-node 3"));
     assert_eq!(commands[6], format!("{scatterctl} undrain 4"));
-    let run = admin.run(&["doctor"]).await;
+    let run = self::scatterctl(&["doctor", "--admin", &admin.url.replace("://", "://user:hunter2@")]).await;
     let message = text(&run.stdout);
+    assert!(!message.contains("hunter2"), "{message}");
     for line in [
         "Node 3 does not answer: refused.\n",
         "Node 4 is drained and still runs.\n",

@@ -1,6 +1,7 @@
 //! A directory of files, on a local file system or in S3.
 
 use super::{blocking, error, folder, s3};
+use crate::address::without_credentials;
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
 use object_store::path::Path as ObjectPath;
@@ -33,7 +34,9 @@ impl Store {
     /// Parses a location from the command line.
     pub(super) fn open(location: &Path) -> Result<Self, Failure> {
         let text = location.to_string_lossy();
-        let invalid = || Failure::new(Exit::Usage, format!("expected a directory or s3://BUCKET/PREFIX, not `{text}`"));
+        let shown = without_credentials(&text);
+        let invalid =
+            || Failure::new(Exit::Usage, format!("expected a directory or s3://BUCKET/PREFIX, not `{shown}`"));
         let Some(rest) = text.strip_prefix("s3://") else {
             let is_url = text.contains("://") || text.starts_with("s3:");
             return if is_url { Err(invalid()) } else { Ok(Self::Folder(location.components().collect())) };

@@ -6,7 +6,7 @@
 use super::Findings;
 use crate::admin_api::list;
 use crate::load::percent;
-use crate::output::cell;
+use crate::output::{cell, counted};
 use scatter_status::NodeHealth;
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ pub(super) fn notes(nodes: &[Value], health: &[NodeHealth]) -> Findings {
             Some(obstacle) => ("unusable_node", format!("node {id} takes no load from others: {obstacle}")),
             None => {
                 let replicas = list(node, "replicas").len();
-                let replicas = format!("{replicas} replica{}", if replicas == 1 { "" } else { "s" });
+                let replicas = counted(replicas, "replica");
                 ("spare_node", format!("node {id} has spare capacity: load {}, {replicas}", percent(permille)))
             }
         };
@@ -77,7 +77,6 @@ fn note_balancing<'a>(nodes: impl Iterator<Item = &'a Value> + Clone, notes: &mu
     let left = |field: &str| {
         nodes.clone().filter_map(|node| node["load"]["balancing"][field].as_u64()).max().filter(|left| *left > 0)
     };
-    let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let parts = [
         left("replicas").map(|count| counted(count, "replica")),
         left("bytes").map(super::size),

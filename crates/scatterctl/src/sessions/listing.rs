@@ -4,7 +4,7 @@ use super::{cells, columns, fetch, request};
 use crate::error::{Exit, Failure};
 use crate::escape;
 use crate::keys::{Pacer, bulk_exit_code};
-use crate::output::{Output, ROWS_ALIGNED, confirm, print_stderr, table};
+use crate::output::{Output, ROWS_ALIGNED, confirm, counted, print_stderr, table};
 use crate::remote::{Remote, SESSIONS_PATH, encoded};
 use crate::server::Effect;
 use clap::Args;
@@ -236,7 +236,7 @@ pub(super) async fn end_all(
         Ok(())
     }
     .await;
-    let done = format!("ended {ended} session{} of {user}", if ended == 1 { "" } else { "s" });
+    let done = format!("ended {} of {user}", counted(ended, "session"));
     match result {
         Ok(()) => output.done(&json!({ "ended": ended }), &done),
         Err(failure) if ended == 0 => Err(failure),

@@ -97,3 +97,22 @@ async fn failed_connection_is_repeated_with_new_certificates() {
     assert!(tls.accept(Port::Http, first).await.is_err());
     assert!(tls.accept(Port::Http, accept().await).await.expect("a handshake").peer().is_some());
 }
+
+#[tokio::test]
+async fn no_message_has_the_password_of_an_address() {
+    // The server answers every request with 500.
+    let url = super::Server::start().await.url.replace("://", "://user:hunter2@");
+    let variables = [("AWS_ENDPOINT_URL", &*url), ("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "key")];
+    for (line, expected) in [
+        (format!("--admin {url} doctor"), "not a Scatter admin server"),
+        (format!("--admin {url},{url} doctor -o json"), "not a Scatter admin server"),
+        (format!("--gateway {url} get a"), "500"),
+        (format!("doctor {url}"), "unexpected argument"),
+        (format!("backup list {url}"), "expected a directory"),
+        ("backup list s3://bucket/t".to_owned(), "AWS_ENDPOINT_URL must not contain"),
+    ] {
+        let run = super::scatterctl(&variables, &Vec::from_iter(line.split(' ')), b"").await;
+        let printed = super::text(&[run.stdout, run.stderr].concat());
+        assert!(printed.contains(expected) && !printed.contains("hunter2"), "{line}: {printed}");
+    }
+}

@@ -57,8 +57,9 @@ impl Endpoint {
     /// Deserializes an endpoint. The empty string becomes `None`.
     fn optional<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
         let text = String::deserialize(from)?;
+        let shown = if text.contains('@') { "a URL with credentials".to_owned() } else { format!("`{text}`") };
         let invalid =
-            || format!("`{text}` is not an address such as http://collector:4318; only plain HTTP is supported");
+            || format!("{shown} is not an address such as http://collector:4318; only plain HTTP is supported");
         if text.is_empty() {
             Ok(None)
         } else {

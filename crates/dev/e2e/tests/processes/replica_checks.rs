@@ -52,7 +52,7 @@ fn an_altered_leader_stops_serving_and_is_rebuilt_in_place() {
     let (victim, id) = (&cluster.nodes[0], cluster.nodes[0].id());
     operator.run_operation(&cluster.group().0, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
 
-    assert!(expect_exit(operator.scatterctl(&["check"]), 1).contains("replicas differ in 1 of 1 groups"));
+    assert!(expect_exit(operator.scatterctl(&["check"]), 1).contains("replicas differ in 1 of 1 group"));
     wait::until_true("the verdict", || replica(victim)["quarantined"] == true || victim.output().contains(REBUILT));
     assert_eq!(local_value(victim).as_deref(), Some(ORIGINAL));
     assert_eq!(get_with_retries(victim.http, "key").as_deref(), Some(ORIGINAL));

@@ -90,6 +90,10 @@ fn validate(variables: &Variables) -> Result<(), String> {
         if name.starts_with("AWS_ENDPOINT") && !is_url(value) {
             return Err(format!("{name} must be a URL that starts with https:// or http://"));
         }
+        // The errors of `object_store` quote the URL.
+        if (name.starts_with("AWS_ENDPOINT") || name.ends_with("_FULL_URI")) && value.contains('@') {
+            return Err(format!("{name} must not contain a user name or password"));
+        }
         let is_word = matches!(name.as_str(), "AWS_ACCESS_KEY_ID" | "AWS_SESSION_TOKEN") || name.ends_with("_REGION");
         if is_word && !value.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(format!("{name} must be one ASCII word"));
