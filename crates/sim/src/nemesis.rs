@@ -13,6 +13,7 @@ mod filters;
 mod membership;
 mod operator;
 mod power;
+mod rollbacks;
 mod sequences;
 pub mod steps;
 mod stops;
@@ -142,7 +143,7 @@ impl Nemesis {
             faults: plan.faults.clone(),
             gap: plan.fault_gap,
             stopped: false,
-            is_paused: matches!(plan.profile, Profile::Copies | Profile::ShortLived),
+            is_paused: matches!(plan.profile, Profile::Copies | Profile::Rollbacks | Profile::ShortLived),
             wiped_in_bootstrap: Vec::new(),
             replaced: Vec::new(),
             requested: Vec::new(),

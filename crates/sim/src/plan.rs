@@ -15,6 +15,7 @@ mod degraded;
 mod faults;
 mod overload;
 mod ranges;
+mod rollbacks;
 mod short_lived;
 mod transactions;
 
@@ -127,6 +128,8 @@ profiles! {
     Degraded => "degraded", 1;
     /// A disk is restored from a snapshot, the cluster is copied, or a node could found a second cluster.
     Copies => "copies", 3;
+    /// Voters restart from volume snapshots while their witnesses are away, and all hosts return in a random order.
+    Rollbacks => "rollbacks", 3;
     /// Admission control refuses and withdraws many writes.
     Overload => "overload", 1;
     /// Blocks of the data stores are damaged, and the replicas are rebuilt.
@@ -377,6 +380,7 @@ impl Plan {
             Profile::Backups => backups::draw(plan_seed),
             Profile::Degraded => degraded::draw(plan_seed),
             Profile::Copies => copies::draw(plan_seed),
+            Profile::Rollbacks => rollbacks::draw(plan_seed),
             Profile::Damage => damage::draw(plan_seed),
             Profile::ShortLived => short_lived::draw(plan_seed),
             Profile::Overload => overload::draw(plan_seed),

@@ -125,6 +125,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     if world.plan.profile == Profile::Copies {
         world.run_copies(begin)?;
     }
+    let before_rollback = if world.plan.profile == Profile::Rollbacks { world.run_rollbacks()? } else { 0 };
     if let Some(Scenario::Repair(story)) = world.plan.scenario {
         world.run_story(story)?;
     }
@@ -153,6 +154,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     converge(world)?;
     check_far_links(world)?;
     world.check_reads_answered()?;
+    world.discard_lost_operations(before_rollback);
     check_final_state(world)?;
     world.check_final_transactions()?;
     (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))
@@ -376,7 +378,8 @@ fn check_final_state(world: &mut World) -> CheckResult {
     check_history(world)
 }
 
-fn check_history(world: &World) -> CheckResult {
+/// I19: the clients' history is linearizable.
+pub(crate) fn check_history(world: &World) -> CheckResult {
     let history = &world.workload.history;
     let linear = linearizability::check_with_applied(history, &world.applied_puts)
         .and_then(|()| linearizability::check_stale(history, &world.workload.stale));

@@ -74,7 +74,7 @@ pub struct Transactions {
     watches: watches::Watches,
     sessions: sessions::Sessions,
     ranges: ranges::Ranges,
-    counts: CoordinationCounts,
+    pub(crate) counts: CoordinationCounts,
     /// The number of operations that clients have started.
     pub started: usize,
     /// The number of operations that have received a result.

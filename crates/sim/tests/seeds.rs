@@ -95,7 +95,8 @@ fn four_in_five_runs_use_the_newest_level_and_the_others_upgrade_to_it() {
 
 #[test]
 fn policies_damage_and_admission_meet_in_every_profile() {
-    let named = Profile::ALL.iter().copied().filter(|profile| *profile != Profile::Degraded).map(Some);
+    let named =
+        Profile::ALL.iter().copied().filter(|it| !matches!(it, Profile::Degraded | Profile::Rollbacks)).map(Some);
     for profile in named.chain([None]) {
         let plans: Vec<Plan> = (1..=1_000).map(|seed| Plan::draw(seed, profile)).collect();
         let permille = |has: fn(&Plan) -> bool| plans.iter().filter(|plan| has(plan)).count();
@@ -255,6 +256,12 @@ fn range_reads_and_attributes_are_exercised() {
         releases.oldest == FeatureLevel::SESSIONS && releases.keeps_one_old
     };
     must_exercise(Profile::Ranges, &wanted, (61..10_000).filter(stays_below).take(5).chain(13..=60));
+}
+
+#[test]
+fn rollbacks_are_exercised() {
+    let wanted = ["forks", "held witnesses", "polls of lost cursors", "polls after a clean restart"];
+    must_exercise(Profile::Rollbacks, &wanted, 13..=100);
 }
 
 #[test]

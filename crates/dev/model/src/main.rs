@@ -4,12 +4,13 @@ use clap::{Parser, Subcommand, ValueEnum};
 use scatter_model::check::{Counterexample, Report};
 use scatter_model::mistake::Mistake;
 use scatter_model::scenario::{SCENARIOS, Scenario};
-use scatter_model::txn;
+use scatter_model::{marks, txn};
+use std::fmt::Debug;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Exhaustively checks small models of Scatter's merge, repartition, transaction and cut protocols.
+/// Exhaustively checks small models of Scatter's merge, repartition, transaction, cut and rollback protocols.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -43,6 +44,12 @@ enum Command {
         #[arg(long)]
         mistake: Option<txn::Mistake>,
     },
+    /// Check only the scenarios of history marks.
+    Marks {
+        /// Enable this bug instead, and print a shortest counterexample.
+        #[arg(long)]
+        mistake: Option<marks::Mistake>,
+    },
 }
 
 fn named(name: &str) -> Result<Scenario, String> {
@@ -54,21 +61,29 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let threads = arguments.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let mut transactions = [txn::SMALL, txn::LARGE].concat();
+    let rollbacks = [marks::SMALL, marks::LARGE].concat();
     let result = match arguments.command {
         Some(Command::Planted { mistake: Some(mistake) }) => show(mistake, threads),
         Some(Command::Planted { mistake: None }) => planted(threads),
-        Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], threads),
+        Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], &[], threads),
         Some(Command::Run { scenario: None }) | None => {
             let scenarios: Vec<Scenario> = SCENARIOS.iter().filter(|scenario| !scenario.demotes).copied().collect();
-            explore(&scenarios, &transactions, threads)
+            explore(&scenarios, &transactions, &rollbacks, threads)
         }
         Some(Command::Txn { mistake: None, cuts }) => {
             transactions.retain(|scenario| scenario.has_cut || !cuts);
-            explore(&[], &transactions, threads)
+            explore(&[], &transactions, &[], threads)
         }
         Some(Command::Txn { mistake: Some(mistake), .. }) => {
             let report = mistake.search();
-            write_txn_path(&mut io::stdout(), &report).map(|()| report.violation == Some(mistake.planted().1))
+            write_steps(&mut io::stdout(), &report.path, report.violation)
+                .map(|()| report.violation == Some(mistake.planted().1))
+        }
+        Some(Command::Marks { mistake: None }) => explore(&[], &[], &rollbacks, threads),
+        Some(Command::Marks { mistake: Some(mistake) }) => {
+            let report = mistake.search();
+            write_steps(&mut io::stdout(), &report.path, report.violation)
+                .map(|()| report.violation == Some(mistake.planted().1))
         }
     };
     match result {
@@ -82,7 +97,12 @@ fn main() -> ExitCode {
 }
 
 /// Explores the scenarios. Returns true if all of them pass.
-fn explore(scenarios: &[Scenario], transactions: &[txn::Scenario], threads: usize) -> io::Result<bool> {
+fn explore(
+    scenarios: &[Scenario],
+    transactions: &[txn::Scenario],
+    rollbacks: &[marks::Scenario],
+    threads: usize,
+) -> io::Result<bool> {
     let mut out = io::stdout().lock();
     let mut good = true;
     let (mut all_states, mut all_steps, began) = (0, 0, Instant::now());
@@ -110,8 +130,20 @@ fn explore(scenarios: &[Scenario], transactions: &[txn::Scenario], threads: usiz
         for unseen in &report.unseen {
             writeln!(out, "    the expected witness {unseen:?} was never reached")?;
         }
-        write_txn_path(&mut out, &report)?;
+        write_steps(&mut out, &report.path, report.violation)?;
         good &= report.violation.is_none() && report.unseen.is_empty();
+    }
+    for scenario in rollbacks {
+        let (began, report) = (Instant::now(), scenario.explore(threads));
+        let marks::Report { states, steps, .. } = &report;
+        writeln!(out, "{:<28} {states:>11} {steps:>11} {:>8.1}", scenario.name, began.elapsed().as_secs_f64())?;
+        all_states += states;
+        all_steps += steps;
+        if report.is_vacuous {
+            writeln!(out, "    the histories never diverged, or only without new writes")?;
+        }
+        write_steps(&mut out, &report.path, report.violation)?;
+        good &= report.violation.is_none() && !report.is_vacuous;
     }
     writeln!(out, "{:<28} {all_states:>11} {all_steps:>11} {:>8.1}", "all", began.elapsed().as_secs_f64())?;
     writeln!(out, "model: {}", if good { "every invariant holds in every state" } else { "FAILED" })?;
@@ -138,15 +170,29 @@ fn planted(threads: usize) -> io::Result<bool> {
         writeln!(out, "{:<30} {verdict}", format!("{mistake:?}"))?;
     }
     for mistake in txn::Mistake::value_variants() {
-        let (report, (_, expected)) = (mistake.search(), mistake.planted());
-        let verdict = match report.violation {
-            Some(violation) if violation == expected => format!("{violation:?} after {} steps", report.path.len()),
-            violation => format!("{violation:?}, but {expected:?} was expected"),
-        };
-        good &= report.violation == Some(expected);
-        writeln!(out, "{:<30} {verdict}", format!("txn {mistake:?}"))?;
+        let txn::Report { violation, path, .. } = mistake.search();
+        good &= write_verdict(&mut out, &format!("txn {mistake:?}"), violation, mistake.planted().1, path.len())?;
+    }
+    for mistake in marks::Mistake::value_variants() {
+        let marks::Report { violation, path, .. } = mistake.search();
+        good &= write_verdict(&mut out, &format!("marks {mistake:?}"), violation, mistake.planted().1, path.len())?;
     }
     Ok(good)
+}
+
+/// Prints what the search for a planted bug has found. Returns true if that is the expected violation.
+fn write_verdict<V: Copy + PartialEq + Debug>(
+    out: &mut impl Write,
+    name: &str,
+    found: Option<V>,
+    expected: V,
+    steps: usize,
+) -> io::Result<bool> {
+    if found == Some(expected) {
+        writeln!(out, "{name:<30} {expected:?} after {steps} steps").map(|()| true)
+    } else {
+        writeln!(out, "{name:<30} {found:?}, but {expected:?} was expected").map(|()| false)
+    }
 }
 
 /// Prints a shortest counterexample for a planted bug. Returns true if the search finds the expected violation, or
@@ -162,9 +208,9 @@ fn show(mistake: Mistake, threads: usize) -> io::Result<bool> {
     Ok(report.counterexample.and_then(|found| found.violation) == planted.expected)
 }
 
-fn write_txn_path(out: &mut impl Write, report: &txn::Report) -> io::Result<()> {
-    report.path.iter().zip(1..).try_for_each(|(step, number)| writeln!(out, "{number:>3}. {step}"))?;
-    report.violation.map_or(Ok(()), |violation| writeln!(out, "{violation:?}"))
+fn write_steps(out: &mut impl Write, path: &[String], violation: Option<impl Debug>) -> io::Result<()> {
+    path.iter().zip(1..).try_for_each(|(step, number)| writeln!(out, "{number:>3}. {step}"))?;
+    violation.map_or(Ok(()), |violation| writeln!(out, "{violation:?}"))
 }
 
 fn write_path(out: &mut impl Write, found: &Counterexample) -> io::Result<()> {

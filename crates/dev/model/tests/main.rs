@@ -1,4 +1,5 @@
 //! The crate's integration tests, in one program.
 
+mod marks;
 mod scenarios;
 mod transactions;

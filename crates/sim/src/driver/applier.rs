@@ -209,11 +209,15 @@ impl World {
         }
         for applied in &done.entries {
             let AppliedEntry { group, slot, entry, outcomes } = applied;
-            if self.observer.on_applied(*group, *slot, entry, outcomes)? {
+            if !self.observer.has_diverged(host, *group) && self.observer.on_applied(*group, *slot, entry, outcomes)? {
                 self.applied_puts.extend(crate::workload::puts_of(entry, outcomes));
             }
         }
         for RequestOutcome { request, group, slot, outcome } in done.outcomes {
+            if self.observer.has_diverged(host, group) {
+                // The request dates from before the rollback (I147), and its client has given up.
+                continue;
+            }
             let is_sound = self.hosts[host].process.as_ref().is_some_and(|it| !it.applier.is_quarantined(group));
             self.on_write_applied(
                 host,

@@ -150,6 +150,7 @@ impl World {
         if target.process.take().is_none() {
             return;
         }
+        self.observer.on_crash(host);
         target.epoch += 1;
         target.paused_until = 0;
         target.disk_hangs_until = 0;

@@ -1,6 +1,7 @@
 //! The observer's record of every group. Its submodules check global invariants against that record.
 
 mod consensus;
+mod rollback;
 mod state;
 
 use super::{CheckResult, require};
@@ -105,6 +106,8 @@ pub struct Observer {
     nodes: BTreeMap<usize, NodeId>,
     /// The number of decided configurations that demote voters.
     pub(crate) demotions: usize,
+    /// The record of a rollback that may lose decided entries, if the run has one.
+    rollback: Option<rollback::Rollback>,
 }
 
 impl Observer {

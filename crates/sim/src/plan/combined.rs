@@ -14,6 +14,10 @@ pub(super) fn add(plan: &mut Plan, seed: u64) {
     if plan.profile == Profile::Degraded {
         return;
     }
+    // The observer follows a rollback only through writes, elections and splits.
+    if plan.profile == Profile::Rollbacks {
+        return;
+    }
     let mut random = Random::new(seed.rotate_left(32) ^ SALT);
     plan.has_damage |= random.permille(250);
     plan.has_admission |= random.permille(330);

@@ -60,6 +60,7 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
     match profile {
         Profile::Calm
         | Profile::Copies
+        | Profile::Rollbacks
         | Profile::Degraded
         | Profile::Overload
         | Profile::Damage

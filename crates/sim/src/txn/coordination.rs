@@ -9,12 +9,12 @@ use crate::world::{Event, World};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Statistics that show how much the watch and session clients have tested.
+/// Statistics that show how much the watch and session clients, or a rollback, have tested.
 #[derive(Clone, Default, Debug)]
 pub struct CoordinationCounts(pub BTreeMap<&'static str, usize>);
 
 impl CoordinationCounts {
-    pub(super) fn count(&mut self, name: &'static str, number: usize) {
+    pub(crate) fn count(&mut self, name: &'static str, number: usize) {
         *self.0.entry(name).or_default() += number;
     }
 }

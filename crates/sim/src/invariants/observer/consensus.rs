@@ -20,10 +20,11 @@ impl Observer {
             match write {
                 Write::Accept { group, ballot, first, entries } => {
                     let Some(name) = log.replicas.get(group).map(|replica| replica.replica) else { continue };
+                    let may_fork = self.rollback.is_some();
                     let record = self.group(*group);
                     for (slot, entry) in (first.0..).zip(entries) {
                         let slot = record.slot(Slot(slot));
-                        if slot.decided == 0 {
+                        if slot.decided == 0 || may_fork {
                             slot.accepted.push((name, *ballot, digest(entry)));
                         }
                     }
@@ -50,12 +51,12 @@ impl Observer {
     /// I1: a different entry was decided at that slot. I2: no majority has accepted the entry in one ballot. I11:
     /// configuration versions are not consecutive.
     pub fn on_decided(&mut self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> CheckResult {
-        if self.is_outdated(group) {
+        let found = digest(entry);
+        if self.is_outdated(group) || self.decides_lost_entry(host, group, slot, found)? {
             return Ok(());
         }
         let lost_disks = &self.lost_disks;
         let record = self.groups.entry(group).or_default();
-        let found = digest(entry);
         let known = record.slot(slot).decided;
         if known != 0 {
             return require(1, known == found, || {
@@ -165,7 +166,8 @@ impl Observer {
     pub fn check_log_entry(&self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> CheckResult {
         let known = self.groups.get(&group).and_then(|record| record.slots.get(slot.0 as usize));
         let decided = known.map_or(0, |record| record.decided);
-        require(1, decided == 0 || decided == digest(entry) || self.is_outdated(group), || {
+        let is_excused = self.is_outdated(group) || self.has_diverged(host, group);
+        require(1, decided == 0 || decided == digest(entry) || is_excused, || {
             format!("host {host} has {entry:?} in its log, but slot {slot} of group {group} was decided differently")
         })
     }
@@ -193,6 +195,10 @@ impl Observer {
             return Ok(());
         }
         let slot = record.acknowledged;
+        if self.rollback.as_ref().is_some_and(|rollback| rollback.is_former(record.slot(slot).decided)) {
+            // Only the writes after a rollback must be on a majority.
+            return Ok(());
+        }
         let Some((_, configuration)) = record.configurations.last() else { return Ok(()) };
         let holders = configuration
             .voters()

@@ -19,7 +19,7 @@ impl Observer {
     /// I7: its fingerprint differs from another replica's at the same slot.
     pub fn check_machine(&mut self, host: usize, state: &GroupState, fingerprint: u64, now: Time) -> CheckResult {
         let group = state.group;
-        if self.is_outdated(group) {
+        if self.is_outdated(group) || self.has_lost_state(host, state, fingerprint)? {
             return Ok(());
         }
         let record = self.group(group);
@@ -39,7 +39,7 @@ impl Observer {
             }
         }
         self.check_fingerprint(host, group, state.applied, fingerprint)?;
-        self.check_state(state, now)
+        if self.precedes_fork(group, state.applied) { Ok(()) } else { self.check_state(state, now) }
     }
 
     /// Records a replica's fingerprint at `slot`.
@@ -173,7 +173,7 @@ impl Observer {
     /// I16: a position has no owner, or it is still in the range of a previous owner that has not sealed it (stopped
     /// serving it).
     pub fn check_ring_coverage(&mut self) -> CheckResult {
-        if !std::mem::take(&mut self.reshaped) {
+        if self.is_forking() || !std::mem::take(&mut self.reshaped) {
             return Ok(());
         }
         let living = self.groups.values().filter(|record| !record.ended).filter_map(|record| record.state.as_ref());
@@ -256,6 +256,9 @@ impl Observer {
                 require(8, version > record.stamp || repeat, || {
                     format!("slot {slot} of group {group} assigned version {version} after {}", record.stamp)
                 })?;
+                if let Some(rollback) = self.rollback.as_mut().filter(|_| !repeat) {
+                    rollback.note_write(group, slot, &command.operation.keys(), version);
+                }
                 record.stamp = record.stamp.max(version);
             }
         }

@@ -1,0 +1,188 @@
+//! The observer's record of a rollback of disks, after which a group may decide some of its slots again.
+//!
+//! The record of a group stays as it is until a host decides another entry for a slot. The group then *forks*: the
+//! observer sets that slot and all later ones aside as the lost history, and checks the new history as usual. A replica
+//! that has decided the lost entry of that slot has *diverged*, and is checked against the lost history.
+
+use super::{Observer, SlotRecord};
+use crate::invariants::{InvariantViolation, require};
+use scatter_core::group::GroupState;
+use scatter_core::ring::Key;
+use scatter_core::types::{GroupId, Slot, Version};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The record of a run that rolls back disks once.
+#[derive(Debug, Default)]
+pub(super) struct Rollback {
+    /// The digests of all entries that were durable on some host before the rollback.
+    former: BTreeSet<u64>,
+    /// The last slot of each group that each host's process has decided.
+    decided_by: BTreeMap<(usize, GroupId), Slot>,
+    /// For each forked group, the first lost slot and the records of the lost history.
+    forks: BTreeMap<GroupId, (Slot, Vec<SlotRecord>)>,
+    /// The groups that a lost split has created.
+    lost_groups: BTreeSet<GroupId>,
+    diverged: BTreeSet<(usize, GroupId)>,
+    /// The versions that each slot has assigned, with the keys of their commands.
+    written: Vec<(GroupId, Slot, Key, Version)>,
+    lost_writes: BTreeSet<(Key, Version)>,
+}
+
+impl Rollback {
+    pub(super) fn note_write(&mut self, group: GroupId, slot: Slot, keys: &[&Key], version: Version) {
+        self.written.extend(keys.iter().map(|key| (group, slot, (*key).clone(), version)));
+    }
+
+    /// Returns true if the entry with this digest was proposed before the rollback.
+    pub(super) fn is_former(&self, digest: u64) -> bool {
+        self.former.contains(&digest)
+    }
+
+    fn lost(&self, group: GroupId, slot: Slot) -> Option<&SlotRecord> {
+        self.forks.get(&group).filter(|(first, _)| *first <= slot)?.1.get(slot.0 as usize)
+    }
+}
+
+impl Observer {
+    /// Starts the records that a later rollback needs.
+    pub(crate) fn expect_rollback(&mut self) {
+        self.rollback = Some(Rollback::default());
+    }
+
+    /// Records that disks have been rolled back.
+    pub(crate) fn on_rollback(&mut self) {
+        let Some(rollback) = &mut self.rollback else { return };
+        for slot in self.groups.values().flat_map(|record| &record.slots) {
+            rollback.former.extend(slot.accepted.iter().map(|(.., digest)| *digest).chain([slot.decided]));
+        }
+    }
+
+    /// Records that a host's process has ended. The next one may have forgotten some decisions.
+    pub(crate) fn on_crash(&mut self, host: usize) {
+        if let Some(rollback) = &mut self.rollback {
+            rollback.decided_by.retain(|(other, _), _| *other != host);
+            rollback.diverged.retain(|(other, _)| *other != host);
+        }
+    }
+
+    /// Returns true if some group has decided a slot again.
+    pub(crate) fn has_forked(&self) -> bool {
+        self.rollback.as_ref().is_some_and(|rollback| !rollback.forks.is_empty())
+    }
+
+    /// Returns true if the host's replica of `group` follows the lost history.
+    pub(crate) fn has_diverged(&self, host: usize, group: GroupId) -> bool {
+        self.rollback.as_ref().is_some_and(|it| it.diverged.contains(&(host, group)) || it.lost_groups.contains(&group))
+    }
+
+    /// Returns true if the host's process has decided a write that was proposed after `group` forked.
+    pub(crate) fn has_new_write(&self, host: usize, group: GroupId) -> bool {
+        let Some(rollback) = self.rollback.as_ref().filter(|_| !self.has_diverged(host, group)) else { return false };
+        let (Some((first, _)), Some(last)) = (rollback.forks.get(&group), rollback.decided_by.get(&(host, group)))
+        else {
+            return false;
+        };
+        rollback.written.iter().any(|(of, slot, ..)| *of == group && (first..=last).contains(&slot))
+    }
+
+    /// Returns the keys and versions of the lost history's writes.
+    pub(crate) fn lost_writes(&self) -> impl Iterator<Item = &(Key, Version)> {
+        self.rollback.iter().flat_map(|rollback| &rollback.lost_writes)
+    }
+
+    /// Returns true if `group` has forked, and a state at slot `applied` precedes the fork.
+    pub(super) fn precedes_fork(&self, group: GroupId, applied: Slot) -> bool {
+        self.rollback.as_ref().and_then(|it| it.forks.get(&group)).is_some_and(|(first, _)| applied < *first)
+    }
+
+    /// Returns true if a group has forked, and no host has applied its new history yet.
+    pub(super) fn is_forking(&self) -> bool {
+        self.rollback.iter().flat_map(|it| it.forks.keys()).any(|group| self.newest(*group).is_none())
+    }
+
+    /// Returns true if a host's decision belongs to the lost history. Forks the group if the decision replaces only
+    /// entries from before the rollback.
+    ///
+    /// # Errors
+    /// I147: a diverged replica decides an entry that is not of the lost history.
+    pub(super) fn decides_lost_entry(
+        &mut self,
+        host: usize,
+        group: GroupId,
+        slot: Slot,
+        digest: u64,
+    ) -> Result<bool, InvariantViolation> {
+        let (Some(rollback), Some(record)) = (&mut self.rollback, self.groups.get(&group)) else { return Ok(false) };
+        rollback.decided_by.insert((host, group), slot);
+        let Some((first, _)) = rollback.forks.get(&group) else {
+            let later = record.slots.get(slot.0 as usize..).unwrap_or_default();
+            let differs = later.first().is_some_and(|known| known.decided != 0 && known.decided != digest);
+            if differs && later.iter().all(|known| rollback.is_former(known.decided)) {
+                self.fork(host, group, slot);
+            }
+            return Ok(false);
+        };
+        let lost = rollback.lost(group, slot).map_or(0, |lost| lost.decided);
+        if slot == *first && lost == digest {
+            rollback.diverged.insert((host, group));
+        }
+        let has_diverged = rollback.diverged.contains(&(host, group));
+        // A paused leader can still receive the acknowledgements of entries that no host has decided yet.
+        require(147, !has_diverged || lost == digest || (lost == 0 && rollback.is_former(digest)), || {
+            format!("host {host} continues the lost history of group {group} with a new entry at slot {slot}")
+        })?;
+        Ok(has_diverged)
+    }
+
+    /// Returns true if a host's state machine follows the lost history.
+    ///
+    /// # Errors
+    /// I147: a diverged replica has a state that is not of the lost history.
+    pub(super) fn has_lost_state(
+        &mut self,
+        host: usize,
+        state: &GroupState,
+        fingerprint: u64,
+    ) -> Result<bool, InvariantViolation> {
+        let Some(rollback) = &mut self.rollback else { return Ok(false) };
+        let GroupState { group, applied, .. } = *state;
+        let decided = rollback.decided_by.entry((host, group)).or_default();
+        *decided = applied.max(*decided);
+        let lost = rollback.lost(group, applied).map_or(0, |lost| lost.fingerprint);
+        if lost == fingerprint {
+            rollback.diverged.insert((host, group));
+        }
+        let has_diverged = rollback.diverged.contains(&(host, group));
+        require(147, !has_diverged || lost == 0 || lost == fingerprint, || {
+            format!("host {host} replaces its state of the lost history of group {group} at slot {applied}")
+        })?;
+        Ok(has_diverged)
+    }
+
+    /// Sets the slots of `group` from `first` on aside, together with the groups that they have created.
+    fn fork(&mut self, host: usize, group: GroupId, first: Slot) {
+        let (Some(rollback), Some(record)) = (&mut self.rollback, self.groups.get_mut(&group)) else { return };
+        rollback.forks.insert(group, (first, record.slots.clone()));
+        for slot in &mut record.slots[first.0 as usize..] {
+            (slot.decided, slot.fingerprint) = (0, 0);
+        }
+        let last = Slot(first.0 - 1);
+        record.checked = record.checked.min(last);
+        record.acknowledged = record.acknowledged.min(last);
+        record.acknowledgements.iter_mut().for_each(|(_, slot)| *slot = last.min(*slot));
+        let children = record.state.take().into_iter().flat_map(|state| state.children);
+        for (child, _) in children.filter(|(_, slot)| *slot >= first) {
+            rollback.lost_groups.insert(child);
+            let record = self.groups.entry(child).or_default();
+            (record.ended, record.outdated) = (true, true);
+        }
+        let ahead =
+            rollback.decided_by.iter().filter(|((other, of), slot)| *other != host && *of == group && **slot >= first);
+        rollback.diverged.extend(ahead.map(|(replica, _)| *replica));
+        let lost_groups = &rollback.lost_groups;
+        let lost = rollback
+            .written
+            .extract_if(.., |(of, slot, ..)| (*of == group && *slot >= first) || lost_groups.contains(of));
+        rollback.lost_writes.extend(lost.map(|(_, _, key, version)| (key, version)));
+    }
+}
