@@ -1,7 +1,7 @@
 //! Tells a record with a flipped bit from a torn record, for the records that the durable mark does not cover.
 //!
-//! A torn write lacks whole sectors, so it is far from any valid record. A record that one flip makes valid was
-//! written completely, and may have been acknowledged.
+//! A torn write lacks whole sectors, so it is usually far from any valid record. A record that one flip makes valid,
+//! and that has no blank sector, was written completely and may have been acknowledged.
 
 use super::format::{RECORD_HEADER_BYTES, RecordKind, frames_are_valid, record_at, record_crc, u32_at, u64_at};
 
@@ -11,6 +11,9 @@ const POLYNOMIAL: u32 = 0xedb8_8320;
 /// A write that is torn within this many bytes of a record's end can lack just one bit. The limit is low, because each
 /// byte adds a chance of 2^-29 that a torn record is mistaken for a correctable one.
 const CORRECTABLE_BYTES: usize = 32;
+
+/// The smallest unit that a disk writes.
+const SECTOR_BYTES: usize = 512;
 
 /// The header fields that the log's next record must have.
 #[derive(Clone, Copy)]
@@ -23,7 +26,7 @@ pub(super) struct Expected {
 /// The state of an invalid record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Finding {
-    /// No single flip makes the record valid.
+    /// No single flip makes the record valid, or a blank sector explains the damage too.
     Torn,
     /// One of the last bits was wrong, and has been corrected. A torn write and corruption both explain that, and the
     /// complete record is right in either case.
@@ -32,8 +35,9 @@ pub(super) enum Finding {
     Flipped,
 }
 
-/// Examines the invalid record at the start of `bytes`, which extend to the end of the segment.
-pub(super) fn examine(bytes: &mut [u8], expected: Expected) -> Finding {
+/// Examines the invalid record at `offset` in `segment`.
+pub(super) fn examine(segment: &mut [u8], offset: usize, expected: Expected) -> Finding {
+    let bytes = &mut segment[offset..];
     if bytes.len() <= RECORD_HEADER_BYTES || distance(bytes, expected) > 1 {
         return Finding::Torn;
     }
@@ -47,12 +51,25 @@ pub(super) fn examine(bytes: &mut [u8], expected: Expected) -> Finding {
         if is_valid && bit / 8 >= RECORD_HEADER_BYTES + length.saturating_sub(CORRECTABLE_BYTES) {
             return Finding::Corrected;
         }
+        let body_bytes = u32_at(bytes, 0) as usize;
         flip(bytes, bit);
         if is_valid {
-            return Finding::Flipped;
+            let record = &bytes[..RECORD_HEADER_BYTES + body_bytes];
+            return if may_lack_sector(record, offset, bit / 8) { Finding::Torn } else { Finding::Flipped };
         }
     }
     Finding::Torn
+}
+
+/// Returns true if a sector of `record`, which starts at `offset` in its segment, looks unwritten. Such a sector may
+/// have held just one set bit, or the checksum may point to a bit by chance.
+///
+/// A few zeros at either end are common, so a part of a sector counts only if it contains the byte `wrong`.
+fn may_lack_sector(record: &[u8], offset: usize, wrong: usize) -> bool {
+    let (first, rest) = record.split_at((SECTOR_BYTES - offset % SECTOR_BYTES).min(record.len()));
+    let wrong_sector = (offset % SECTOR_BYTES + wrong) / SECTOR_BYTES;
+    let mut sectors = std::iter::once(first).chain(rest.chunks(SECTOR_BYTES)).enumerate();
+    sectors.any(|(index, part)| (part.len() == SECTOR_BYTES || index == wrong_sector) && part.iter().all(|it| *it == 0))
 }
 
 fn flip(bytes: &mut [u8], bit: usize) {

@@ -269,7 +269,7 @@ fn check_unproven_tail(head: &mut Head, proven: u64) -> Result<(), LogError> {
         }
         let (sequence, file) = (end.sequence + 1, head.file.path.display());
         let expected = Expected { chain: end.chain, tag: head.header.tag(), sequence };
-        match flipped_bit::examine(&mut head.bytes[end.offset..], expected) {
+        match flipped_bit::examine(&mut head.bytes, end.offset, expected) {
             Finding::Torn => return Ok(()),
             Finding::Corrected => tracing::warn!(%file, sequence, "corrected one bit at the end of a log record"),
             Finding::Flipped => {

@@ -166,6 +166,31 @@ fn write_that_is_torn_over_zeros_is_no_corruption_even_if_it_lacks_only_one_bit(
 }
 
 #[test]
+fn one_wrong_bit_is_corruption_only_in_a_record_without_a_blank_sector() {
+    const MARKER: u8 = 0x10;
+    // With zeros, either the marker's sector is lost, or the checksum points to a bit outside the blank sector.
+    for (filler, marker_at, is_torn) in [(0, 550, true), (0, 0, true), (0xff, 550, false)] {
+        let directory = scratch();
+        let (mut log, mut model) = (open(directory.path()).0, Model::default());
+        append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
+        let (before, mut body) = (model.recovered(), vec![filler; 1100]);
+        body[marker_at] = MARKER;
+        let entries = std::iter::once(Entry { body: body.clone().into(), ..entry(1, 1, 0) }).collect();
+        let write = Write::Accept { group: GroupId(1), ballot: ballot(1), first: Slot(1), entries };
+        append_to_both(&mut log, &mut model, &[write]);
+        lose_unsynced_mark(&log);
+        let result = reopen(directory.path(), |bytes| {
+            let start = bytes.windows(body.len()).position(|window| window == body).expect("the body");
+            bytes[start + marker_at] = 0;
+        });
+        match result {
+            Err(LogError::Corrupt(why)) => assert!(!is_torn && why.contains("flipped bit"), "{why}"),
+            result => assert!(is_torn && result.unwrap() == before, "filler {filler}"),
+        }
+    }
+}
+
+#[test]
 fn changed_byte_below_mark_is_corruption() {
     let torn = torn(3, 1);
     let mut detected = 0;
