@@ -103,6 +103,8 @@ pub struct Traffic {
     pub queued_bytes: usize,
     /// The time at which a connection for those bytes was last closed because the peer acknowledged nothing.
     pub timed_out_at: Option<Instant>,
+    /// Like `timed_out_at`, but only for the connection that carries [`Channel::Data`].
+    pub data_timed_out_at: Option<Instant>,
 }
 
 /// The conclusions from the [`Traffic`] with one peer.
@@ -114,6 +116,7 @@ struct Transfers {
     /// The last time at which bytes for the peer were queued.
     queued_at: Option<Instant>,
     timed_out_at: Option<Instant>,
+    data_timed_out_at: Option<Instant>,
     /// The reported bytes in the send queue, plus the entries sent since.
     queued_bytes: usize,
 }
@@ -129,7 +132,7 @@ pub(crate) struct Network {
 impl Network {
     pub(crate) fn note_traffic(&mut self, now: Instant, peers: BTreeMap<NodeId, Traffic>, config: &Config) {
         self.transfers.retain(|node, _| peers.contains_key(node));
-        for (node, Traffic { message_at, bytes_at, bulk_at, queued_bytes, timed_out_at }) in peers {
+        for (node, Traffic { message_at, bytes_at, bulk_at, queued_bytes, timed_out_at, data_timed_out_at }) in peers {
             let known = self.transfers.entry(node).or_default();
             // A node that leads any group here sends heartbeats more often than this.
             let gap = (config.election_min / 2).max(config.heartbeat * 2);
@@ -137,6 +140,7 @@ impl Network {
             known.blocked_at = bytes_at.filter(is_blocked).or(known.blocked_at);
             known.queued_at = (queued_bytes > 0).then_some(now).or(known.queued_at);
             (known.bulk_at, known.queued_bytes, known.timed_out_at) = (bulk_at, queued_bytes, timed_out_at);
+            known.data_timed_out_at = data_timed_out_at;
         }
     }
 
@@ -155,12 +159,14 @@ impl Network {
             && now.since(self.alive_at(node, heard_at)) > self.round_trips.timeout(node, configured)
     }
 
-    /// Returns the last time at which data that was sent to `node` at `sent_at` may still have been on its way.
+    /// Returns the last time at which data that was sent to `node` on `channel` at `sent_at` may have been on its way.
     ///
     /// The queue does not count if its connection has timed out since. Acknowledgements would be no proof of progress:
     /// a path that loses large packets delivers the first small frames of each new connection.
-    pub(crate) fn queued_until(&self, node: NodeId, sent_at: Instant) -> Instant {
-        let Transfers { queued_at, timed_out_at, .. } = self.transfers(node);
+    pub(crate) fn queued_until(&self, node: NodeId, channel: Channel, sent_at: Instant) -> Instant {
+        let Transfers { queued_at, timed_out_at, data_timed_out_at, .. } = self.transfers(node);
+        // A transfer that fills a slow link can starve the control connection, and still succeed.
+        let timed_out_at = if channel == Channel::Data { data_timed_out_at } else { timed_out_at };
         let is_stuck = (timed_out_at > Some(sent_at)).or_bug(Bug::StuckQueueKeepsLeader, || false);
         prolong(sent_at, queued_at.filter(|_| !is_stuck).or_bug(Bug::QueuedEntryTimesOut, || None))
     }
@@ -231,7 +237,11 @@ mod tests {
         for (timed_out_at, expected) in [(None, 9_000), (Some(at(500)), 9_000), (Some(at(6_000)), 1_000)] {
             let traffic = Traffic { queued_bytes: 1, timed_out_at, ..Traffic::default() };
             network.note_traffic(at(9_000), BTreeMap::from([(FAR, traffic)]), &config);
-            assert_eq!(network.queued_until(FAR, at(1_000)), at(expected));
+            assert_eq!(network.queued_until(FAR, Channel::Control, at(1_000)), at(expected));
+            assert_eq!(network.queued_until(FAR, Channel::Data, at(1_000)), at(9_000), "another connection");
+            let traffic = Traffic { data_timed_out_at: timed_out_at, ..traffic };
+            network.note_traffic(at(9_000), BTreeMap::from([(FAR, traffic)]), &config);
+            assert_eq!(network.queued_until(FAR, Channel::Data, at(1_000)), at(expected));
         }
     }
 

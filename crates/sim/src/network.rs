@@ -239,9 +239,17 @@ impl Network {
     /// Returns the traffic that the transport of `host`, whose clock reads `clock`, has had with `peer`.
     pub fn traffic(&mut self, host: usize, peer: usize, now: Time, clock: Instant) -> Traffic {
         let queued_bytes = self.queued_bytes(host, peer, now);
-        let timed_out_at = self.link(host, peer).connections.timed_out_at(now);
-        let timed_out_at = timed_out_at.map(|at| Instant(clock.0.saturating_sub(now - at)));
-        Traffic { queued_bytes, timed_out_at, ..self.link(peer, host).connections.received(now, clock) }
+        let [control_timed_out_at, data_timed_out_at] = [Channel::Control, Channel::Data].map(|channel| {
+            let at = self.link(host, peer).connections.timed_out_at(channel, now)?;
+            Some(Instant(clock.0.saturating_sub(now - at)))
+        });
+        let timed_out_at = control_timed_out_at.max(data_timed_out_at);
+        Traffic {
+            queued_bytes,
+            timed_out_at,
+            data_timed_out_at,
+            ..self.link(peer, host).connections.received(now, clock)
+        }
     }
 
     /// Returns true if the link from `from` to `to` is cut.

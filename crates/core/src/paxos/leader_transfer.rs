@@ -162,7 +162,8 @@ impl Leading<'_> {
         let since = self.leader.unaccepted.filter(|(slot, _)| *slot == first).map_or(now, |(_, since)| since);
         // The entry may still be on its way over a slow link.
         let awaited = self.leader.peers.values().filter(|peer| votes(peer) && peer.through < first);
-        let sent_at = awaited.map(|peer| cx.network.queued_until(peer.name.node, since)).fold(since, Instant::max);
+        let sent_at =
+            awaited.map(|peer| cx.network.queued_until(peer.name.node, peer.channel, since)).fold(since, Instant::max);
         self.leader.unaccepted = Some((first, since));
         (now.since(sent_at) >= timeout).or_bug(Bug::StuckLeaderStays, || false).or_bug(Bug::AdopterSkipsQuery, || false)
     }

@@ -50,8 +50,11 @@ impl Meter {
 
     /// Records that an outgoing connection was closed because the peer acknowledged nothing.
     pub(super) fn on_timeout(&self) {
-        if self.channel != Channel::Bulk {
-            self.record.lock().traffic.timed_out_at = Some(crate::clock::instant());
+        let (now, traffic) = (Some(crate::clock::instant()), &mut self.record.lock().traffic);
+        match self.channel {
+            Channel::Control => traffic.timed_out_at = now,
+            Channel::Data => (traffic.timed_out_at, traffic.data_timed_out_at) = (now, now),
+            Channel::Bulk => {}
         }
     }
 
@@ -81,7 +84,12 @@ impl Transport {
             // The frames for an unreachable peer wait only to be dropped.
             let is_connected = links.get(&(*node, Channel::Control)).is_some_and(|link| link.is_connected());
             let queued_bytes = if is_connected { queued(Channel::Control) + queued(Channel::Data) } else { 0 };
-            Some((*node, Traffic { queued_bytes, ..record.upgrade()?.lock().traffic }))
+            let mut traffic = Traffic { queued_bytes, ..record.upgrade()?.lock().traffic };
+            if links.get(&(*node, Channel::Data)).is_none_or(|link| link.has_failed()) {
+                // The control connection carries the data.
+                traffic.data_timed_out_at = traffic.timed_out_at;
+            }
+            Some((*node, traffic))
         };
         records.iter().filter_map(report).collect()
     }

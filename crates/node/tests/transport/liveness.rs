@@ -48,6 +48,8 @@ fn silent_peer_is_disconnected_unless_its_release_sends_no_acknowledgements() {
             assert!(alice.transport.is_connected(old, channel));
             let has_timed_out = |id| alice.transport.traffic()[&id].timed_out_at.is_some();
             assert_eq!([old, BOB].map(has_timed_out), [false, channel == Channel::Control]);
+            let traffic = alice.transport.traffic()[&BOB];
+            assert_eq!(traffic.data_timed_out_at, traffic.timed_out_at, "there is no data connection");
         }
     });
 }

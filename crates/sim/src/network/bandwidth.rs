@@ -75,9 +75,9 @@ impl Connections {
         true
     }
 
-    /// Returns the last time at which a connection timed out, except that for snapshots.
-    pub(super) fn timed_out_at(&self, now: Time) -> Option<Time> {
-        [Channel::Control, Channel::Data].into_iter().filter_map(|it| self.0[it as usize].timed_out_at(now)).max()
+    /// Returns the last time at which the connection of `channel` timed out.
+    pub(super) fn timed_out_at(&self, channel: Channel, now: Time) -> Option<Time> {
+        self.0[channel as usize].timed_out_at(now)
     }
 
     /// Queues a message whose last byte travels for `delay`, and returns its arrival time.

@@ -56,7 +56,7 @@ pub(crate) struct Peer {
     /// The first slot that was sent while nothing was in flight.
     sent_from: Slot,
     /// The connection of the unacknowledged entries. They share one, because the member accepts no gaps.
-    pub(super) channel: Channel,
+    pub(crate) channel: Channel,
     /// The send time of the leader's last message before `next` was last moved back to resend entries. The leader
     /// ignores gaps reported in replies to that message or earlier ones, because the resend covers those gaps.
     pub(super) rewound: Instant,
