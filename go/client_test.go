@@ -72,11 +72,11 @@ func TestATokenNeedsTLSOrLoopback(t *testing.T) {
 	for want, urls := range map[bool][]string{
 		true: {
 			"https://a", "http://127.1.2.3:1", "http://[::1]:1", "http://[::ffff:127.0.0.1]", "http://0.0.0.0",
-			"http://LocalHost.", "http://a.localhost",
+			"http://LocalHost",
 		},
 		false: {
 			"http://192.0.2.1", "http://[::ffff:192.0.2.1]", "http://127.0.0.1.test", "http://localhost.test",
-			"http://notlocalhost", "http://a/.localhost",
+			"http://notlocalhost", "http://a/.localhost", "http://localhost.", "http://a.localhost",
 		},
 	} {
 		for _, url := range urls {

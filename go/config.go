@@ -118,7 +118,8 @@ func isLocalHost(host string) bool {
 	if address, err := netip.ParseAddr(host); err == nil {
 		return address.IsLoopback() || address.IsUnspecified()
 	}
-	return strings.HasSuffix("."+strings.ToLower(strings.TrimRight(host, ".")), ".localhost")
+	// A resolver may ask DNS for any other name, even for one below localhost.
+	return strings.EqualFold(host, "localhost")
 }
 
 func (c Config) tlsConfig() (*tls.Config, error) {

@@ -4,8 +4,8 @@
 
 // A variable keeps bundlers for browsers from resolving this module.
 const FILE_SYSTEM = "node:fs";
-// The names and addresses of the local host, in the form to which `URL` converts them.
-const LOCAL_HOSTS = [/(^|\.)localhost\.*$/, /^(127(\.\d+){3}|0\.0\.0\.0)$/, /^\[::(1|ffff:7f\w\w:\w+)?\]$/];
+// The local host, in the forms to which `URL` converts it. A resolver may ask DNS for a name below `localhost`.
+const LOCAL_HOSTS = [/^localhost$/, /^(127(\.\d+){3}|0\.0\.0\.0)$/, /^\[::(1|ffff:7f\w\w:\w+)?\]$/];
 
 /**
  * @param {string} name

@@ -3,7 +3,6 @@
 import math
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import NoReturn
 
 from ._clock import TimeLeft
 from ._errors import SessionLostConditionError
@@ -28,9 +27,6 @@ class Fence(If):
     """The condition that a lock is held. A copy in another process has no tenure."""
 
     _tenure: Tenure | None = field(default=None, repr=False)
-
-    def __bool__(self) -> NoReturn:
-        raise TypeError("`lock.held` has no truth value; test `lock.is_held`, and write with when=[lock.held, other]")
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, If) and self._json == other._json

@@ -27,7 +27,8 @@ class Server(NamedTuple):
         try:
             address = ip_address(self.host)
         except ValueError:
-            return f".{self.host.rstrip('.')}".endswith(".localhost")
+            # A resolver may ask DNS for any other name, even for one below localhost.
+            return self.host == "localhost"
         mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
         return (mapped or address).is_loopback or address.is_unspecified
 

@@ -25,7 +25,10 @@ class If:
     _json: Json
 
     def __bool__(self) -> NoReturn:
-        raise TypeError("only the server can test a condition; pass when=[a, b] instead of using `if`, `and` or `or`")
+        raise TypeError(
+            "only the server can test a condition; pass when=[a, b] instead of using `if`, `and` or `or`, "
+            "and test `lock.is_held` instead of `lock.held`"
+        )
 
     @staticmethod
     def exists(key: Data) -> "If":

@@ -31,13 +31,14 @@ def test_the_authority_variable_keeps_the_scheme(cluster: SecureCluster, monkeyp
     assert [str(server) for server in parse_servers("localhost:1", None)] == ["http://localhost:1"]
 
 
-@pytest.mark.parametrize("host", ["127.1.2.3", "[::1]", "[::ffff:127.0.0.1]", "0.0.0.0", "LocalHost.", "a.localhost"])
+@pytest.mark.parametrize("host", ["127.1.2.3", "[::1]", "[::ffff:127.0.0.1]", "0.0.0.0", "LocalHost"])
 def test_a_local_host_gets_the_token_without_tls(host: str) -> None:
     assert token_source("secret", parse_servers(host, None), False)() == "secret"
 
 
 @pytest.mark.parametrize(
-    "host", ["192.0.2.1", "[::ffff:192.0.2.1]", "127.0.0.1.test", "localhost.test", "notlocalhost"]
+    "host",
+    ["192.0.2.1", "[::ffff:192.0.2.1]", "127.0.0.1.a", "localhost.a", "notlocalhost", "localhost.", "a.localhost"],
 )
 def test_another_host_gets_the_token_only_with_tls(host: str) -> None:
     assert token_source("secret", parse_servers(f"https://{host}", None), False)() == "secret"

@@ -70,10 +70,8 @@ pub(crate) fn without_credentials(text: &str) -> String {
 fn is_local(host: &str) -> bool {
     match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         Ok(address) => address.to_canonical().is_loopback() || address.is_unspecified(),
-        Err(_) => {
-            let name = host.trim_end_matches('.');
-            name == "localhost" || name.ends_with(".localhost")
-        }
+        // A resolver may ask DNS for any other name, even for one below `localhost`.
+        Err(_) => host == "localhost",
     }
 }
 
@@ -142,8 +140,9 @@ mod tests {
             ("[::ffff:127.0.0.1]", true),
             ("0.0.0.0", true),
             ("localhost", true),
-            ("LocalHost.", true),
-            ("node.localhost", true),
+            ("LocalHost", true),
+            ("localhost.", false),
+            ("node.localhost", false),
             ("10.0.0.1", false),
             ("localhost.example", false),
             ("notlocalhost", false),

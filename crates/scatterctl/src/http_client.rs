@@ -93,6 +93,9 @@ fn build(
 ) -> Result<Client, Failure> {
     let usage = |text: String| Failure::new(Exit::Usage, text);
     let is_tls = address.base.starts_with("https:");
+    if address.base != address.shown && !is_tls && !address.is_local {
+        return Err(usage(format!("passwords are sent only over https or to localhost, not to {}", address.shown)));
+    }
     // Redirects are reported instead of followed, because a redirect can turn a write into a GET. Compression is
     // disabled, so that values are printed as the server sent them.
     let mut headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
@@ -111,4 +114,17 @@ fn build(
     let http = connect_timeout.into_iter().fold(http, reqwest::ClientBuilder::connect_timeout);
     let http = if address.is_local { http.no_proxy() } else { http }.use_preconfigured_tls(tls);
     http.build().map_err(|error| usage(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_needs_tls_or_the_local_host() {
+        for (url, is_allowed) in [("u:p@localhost", true), ("a.test", true), ("u:p@a.test", false)] {
+            let address = Address::parse(url).expect(url);
+            assert_eq!(build(&address, &ServerCredentials::default(), None).is_ok(), is_allowed, "{url}");
+        }
+    }
 }

@@ -49,9 +49,10 @@ test("server addresses are normalized, and bad ones rejected", () => {
 });
 
 test("only TLS and the local host keep a token from the network", () => {
-  const safe = "https://a,127.1.2.3,2130706433,[::1],[::ffff:127.0.0.1],0.0.0.0,[::],LocalHost.,a.localhost";
+  const safe = "https://a,127.1.2.3,2130706433,[::1],[::ffff:127.0.0.1],0.0.0.0,[::],LocalHost";
   assert.deepEqual(parseServers(safe).filter(isExposed), []);
   const exposed = parseServers("192.0.2.1,[::ffff:192.0.2.1],[::ffff:7f:1],127.0.0.1.test,localhost.test,notlocalhost");
+  exposed.push(...parseServers("localhost.,a.localhost"));
   assert.deepEqual(exposed.filter(isExposed), exposed);
 });
 
