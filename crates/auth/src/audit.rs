@@ -1,6 +1,7 @@
 //! The audit log: JSON lines written to a file or to the program's log. Writing never blocks. Lines that do not fit in
 //! the queue are dropped and counted, and a team that fills the queue loses only its own.
 
+mod crowding;
 mod files;
 mod losses;
 
@@ -8,6 +9,7 @@ pub use losses::AuditLosses;
 
 use crate::escape_controls;
 use crate::rejection::Rejection;
+use crowding::Crowding;
 use files::Files;
 use losses::Losses;
 use parking_lot::Mutex;
@@ -22,12 +24,6 @@ use std::sync::{Arc, OnceLock};
 
 /// The capacity of the queue to the file.
 const MAX_QUEUED_BYTES: usize = 32 << 20;
-
-/// While a queue is more than half full, each team may add only this fraction of its capacity.
-const TEAM_SHARE_DIVISOR: usize = 64;
-
-/// The maximum number of teams whose shares of a queue are counted. All shares then start again.
-const MAX_CROWDING_TEAMS: usize = 16_384;
 
 /// The size above which further queued lines wait for the next write.
 const BATCH_BYTES: usize = 256 << 10;
@@ -68,8 +64,7 @@ pub struct Audit {
     /// The queue to the file writer thread, or `None` if lines go to the program's log.
     lines: Option<Sender<String>>,
     queued_bytes: Arc<AtomicUsize>,
-    /// The bytes that each team has queued since the queue became half full.
-    crowding: Mutex<HashMap<String, usize>>,
+    crowding: Mutex<Crowding>,
     losses: Arc<Losses>,
     /// The rejections since the last call of `log_summary`.
     repeats: Mutex<HashMap<RejectionKey, Repeats>>,
@@ -103,7 +98,7 @@ impl Audit {
         fields["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
         fields["event"] = event.into();
         let (line, team) = (escape_controls(&fields.to_string(), &[]), fields["team"].as_str().unwrap_or_default());
-        if !self.has_room(team, line.len()) {
+        if !self.has_room(team, line.len() + 1) {
             return self.losses.count_dropped(1, format_args!("the queue has no room for the team `{team}`"));
         }
         let Some(lines) = &self.lines else { return tracing::info!(target: Audit::TARGET, "{line}") };
@@ -124,23 +119,7 @@ impl Audit {
             Some(backlog) if self.lines.is_none() => backlog(),
             _ => (self.queued_bytes.load(Ordering::Relaxed), MAX_QUEUED_BYTES),
         };
-        let mut crowding = self.crowding.lock();
-        if used <= capacity / 2 {
-            // A flood keeps the queue near the half. It must not get a new share at each crossing.
-            if used <= capacity / 4 {
-                crowding.clear();
-            }
-            return true;
-        }
-        let own = crowding.get(team).copied().unwrap_or(0) + bytes;
-        let has_room = own <= capacity / TEAM_SHARE_DIVISOR && used + bytes <= capacity;
-        if has_room {
-            if crowding.len() >= MAX_CROWDING_TEAMS {
-                crowding.clear();
-            }
-            crowding.insert(team.to_owned(), own);
-        }
-        has_room
+        self.crowding.lock().admit(team, bytes, used, capacity)
     }
 
     /// Returns the lines that were dropped or rotated away since the program started.
