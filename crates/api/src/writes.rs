@@ -1,5 +1,5 @@
-//! The path of all writes to the backend. It makes idempotency keys private, and applies the `[prefix]` entries of the
-//! auth file: quotas and auditing.
+//! The path of all writes to the backend. It scopes idempotency keys, and applies the `[prefix]` entries of the auth
+//! file: quotas and auditing.
 
 mod audit;
 mod growth;
@@ -24,7 +24,6 @@ use scatter_service::{Problem, WriteOutcome};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::Instant;
 
 /// The interval at which a waiting put checks its quotas again.
 const WAITING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -55,12 +54,11 @@ struct Put {
 pub(crate) struct Writes<B> {
     backend: B,
     meters: Meters<B>,
-    started: Instant,
 }
 
 impl<B: Backend> Writes<B> {
     pub(crate) fn new(backend: B, metrics: &ApiMetrics) -> Self {
-        Self { meters: Meters::new(backend.clone(), metrics.measurements.clone()), backend, started: Instant::now() }
+        Self { meters: Meters::new(backend.clone(), metrics.measurements.clone()), backend }
     }
 
     /// See [`Backend::write`].
@@ -128,9 +126,7 @@ impl<B: Backend> Writes<B> {
         let audits = WriteAudit::of_branches(caller, &request.transaction);
         let is_idempotent = request.idempotency_key.is_some() || request.transaction.is_read_only();
         let answer = async {
-            if request.idempotency_key.is_some() && caller.user().is_some() {
-                Box::pin(idempotency::make_private(&self.backend, self.started, caller, &mut request)).await?;
-            }
+            idempotency::scope(caller, &mut request);
             let _turns = self.admit_transaction(caller, &request, purpose).await?;
             let answer = self.backend.transact(request).await;
             answer.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent }))
@@ -188,9 +184,9 @@ impl<B: Backend> Writes<B> {
                 Growth::None => true,
                 Growth::Offset(most) => {
                     turns.extend(turn.take());
-                    excess.lend(most, None)
+                    excess.lend(most, &[])
                 }
-                Growth::Lock(key, amount) => excess.lend(amount, Some(&key)),
+                Growth::Lock(amount, keys) => excess.lend(amount, &keys),
                 Growth::Other => false,
             };
             if !fits {
@@ -200,11 +196,9 @@ impl<B: Backend> Writes<B> {
         Ok(true)
     }
 
-    /// Makes the idempotency key private, and applies the quotas. Returns true if only its record admits the write.
+    /// Scopes the idempotency key, and applies the quotas. Returns true if only its record admits the write.
     async fn admit_write(&self, caller: &Caller, request: &mut Authorized<WriteRequest>) -> Result<bool, Problem> {
-        if request.idempotency.is_some() && caller.user().is_some() {
-            Box::pin(idempotency::make_private(&self.backend, self.started, caller, request)).await?;
-        }
+        idempotency::scope(caller, request);
         let check = |put: Put| put.refused_by(self.meters.record(caller, request, &put.key, put.amount));
         let Some(excess) = Put::of(caller, request).and_then(check).map(Box::new) else { return Ok(false) };
         Box::pin(self.admit_retry(caller, request, &excess)).await.map(|()| true)
@@ -234,6 +228,7 @@ impl Put {
 
     /// Returns the first of the `full` prefixes that refuses the put.
     fn refused_by(&self, full: Vec<Excess>) -> Option<Excess> {
-        full.into_iter().find(|excess| !(self.is_small_lock && excess.lend(self.amount, Some(&self.key))))
+        let is_lent = |excess: &Excess| excess.lend(self.amount, &[(self.key.clone(), self.amount)]);
+        full.into_iter().find(|excess| !(self.is_small_lock && is_lent(excess)))
     }
 }

@@ -355,7 +355,7 @@ impl Auth {
             let jwt = self.0.verifier.verify(token, address, &active.issuers)?;
             let entries = policy.by_claims(&jwt.issuer.name, &jwt.claims);
             let user = User::from_entries(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
-            (user.with_claims(&jwt.claims), jwt.expires_at)
+            (user.with_claims(&jwt.claims, &entries), jwt.expires_at)
         } else {
             let known = policy.tokens.get(&token::hash(token)).filter(|_| token.len() >= token::MIN_LENGTH);
             let (entry, expires_at) = known.ok_or_else(|| Rejection::unauthenticated("the token is not known"))?;

@@ -238,23 +238,22 @@ impl Caller {
         Some(self.name()).filter(|name| self.0.user.is_authenticated && *name != ANYONE)
     }
 
-    /// Returns the tenant of a user with a JWT, which is empty if the user owns no prefix. Tokens with one subject and
-    /// different tenants share neither sessions nor idempotency keys.
+    /// Returns the tenant of a user with a JWT, which is empty if the JWT matches no entry. Tokens with one subject and
+    /// different tenants share neither sessions nor private idempotency keys.
     #[must_use]
     pub fn tenant(&self) -> Option<&str> {
         self.0.user.tenant.as_deref()
     }
 
-    /// Returns the form of an idempotency key that only this user and tenant can produce. Returns `None` for an
-    /// anonymous client, and unless authentication is enforced.
+    /// Returns the form of an idempotency key that only this user and tenant can produce. Anonymous clients count as
+    /// one user.
     #[must_use]
-    pub fn private_idempotency_key(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let user = self.user().filter(|_| self.0.is_enforced)?;
-        let tenant = self.tenant().unwrap_or_default();
+    pub fn private_idempotency_key(&self, key: &[u8]) -> Vec<u8> {
+        let (user, tenant) = (self.user().unwrap_or_default(), self.tenant().unwrap_or_default());
         let lengths = [user.len(), tenant.len()].map(|length| (length as u64).to_be_bytes());
         let hash = token::hash(&[lengths.as_flattened(), user.as_bytes(), tenant.as_bytes(), key].concat());
-        // No header contains a zero byte, so an anonymous client cannot send this form.
-        Some([&[0], &hash[..]].concat())
+        // No header contains a zero byte, so no client can send this form.
+        [&[0], &hash[..]].concat()
     }
 
     /// Returns the owner of this client's sessions: the [user](Self::user), or no bytes without one. A long name is

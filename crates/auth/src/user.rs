@@ -34,6 +34,14 @@ pub(crate) struct Entry {
     pub(crate) limits: Limits,
 }
 
+/// Names the entries that make up a tenant. Only those that grant writes count, if there are any, so that a user keeps
+/// its sessions when it gains or loses another permission.
+fn tenant_entries(entries: &[&Entry]) -> BTreeSet<String> {
+    let writes = |entry: &Entry| entry.roles.iter().any(|role| !role.write.is_empty());
+    let has_writer = entries.iter().any(|entry| writes(entry));
+    entries.iter().filter(|entry| !has_writer || writes(entry)).map(|entry| format!("who.{}", entry.name)).collect()
+}
+
 /// A user with the roles and limits that the auth file assigns.
 #[derive(Default)]
 pub(crate) struct User {
@@ -47,7 +55,7 @@ pub(crate) struct User {
     /// The first prefix that the user's claims have given. All users with this prefix share their limits.
     pub(crate) derived_prefix: Option<String>,
     /// Tells apart the tenants for which an issuer uses one subject. `None` without a JWT, and empty for a JWT that
-    /// owns no prefix.
+    /// matches no entry.
     pub(crate) tenant: Option<String>,
     /// The name under which resources are divided fairly, if it differs from [`Self::account_name`].
     pub(crate) fair_name: Option<String>,
@@ -77,14 +85,15 @@ impl User {
     /// Adds the prefixes that the roles derive from the claims of the user's JWT, and the tenant.
     ///
     /// The tenant consists of the claims that fill placeholders, so that a further prefix with the same claim does not
-    /// change it. Without such claims, it is the first owned prefix.
-    pub(crate) fn with_claims(mut self, claims: &Map<String, Value>) -> Self {
+    /// change it. Without such claims, it is the first owned prefix, or else the names of the matching `entries`.
+    pub(crate) fn with_claims(mut self, claims: &Map<String, Value>, entries: &[&Entry]) -> Self {
         let templates = self.roles.iter().flat_map(|role| &role.templates);
         let assignments = BTreeSet::from_iter(templates.filter_map(|it| Some(it.assignment(&it.fill(claims)?))));
         let owned = self.roles.iter().find_map(|role| role.team.clone()).filter(|_| assignments.is_empty());
         self.fair_name = owned.as_ref().map(|prefix| format!("{} in {prefix}", self.name));
         // The value of a claim has no `*`, so the list is unambiguous.
-        let tenant = owned.unwrap_or_else(|| Vec::from_iter(assignments).join("*"));
+        let parts = if assignments.is_empty() { tenant_entries(entries) } else { assignments };
+        let tenant = owned.unwrap_or_else(|| Vec::from_iter(parts).join("*"));
         let is_short = tenant.len() <= MAX_TENANT_BYTES;
         self.tenant = Some(if is_short { tenant } else { token::hexadecimal(&token::hash(tenant.as_bytes())) });
         for role in self.roles.iter_mut().filter(|role| !role.templates.is_empty()) {

@@ -24,8 +24,8 @@ pub(super) enum Growth {
     None,
     /// The branch removes as much as it adds. It still adds this much if another writer removes those keys first.
     Offset(Amount),
-    /// The branch adds only this much, for the lock with this key.
-    Lock(Key, Amount),
+    /// The branch adds only this much, for a lock. The list has the share of each key.
+    Lock(Amount, Vec<(Key, Amount)>),
     /// The prefix grows.
     Other,
 }
@@ -61,7 +61,7 @@ pub(super) async fn of_branch(
     let writes = branch.iter().filter(|(key, action)| action.writes() && key.bytes().starts_with(prefix.as_bytes()));
     let (deletes, stores): (Vec<_>, Vec<_>) = writes.partition(|(_, action)| *action == Action::Delete);
     let (mut added, mut removed) = (Amount::default(), Amount::default());
-    let (mut lock, mut has_only_locks) = (None, true);
+    let (mut grown, mut has_growth, mut has_only_locks) = (Vec::new(), false, true);
     let is_offset = |added: Amount, removed| added.minus(removed).limited_by(quota) == Amount::default();
     let chunks = Vec::from_iter(stores.chunks(CONCURRENT_READS).chain(deletes.chunks(CONCURRENT_READS)));
     for chunk in chunks {
@@ -74,17 +74,21 @@ pub(super) async fn of_branch(
             (added, removed) = (added.plus(after.minus(before)), removed.plus(before.minus(after)));
             if !is_offset(after, before) {
                 has_only_locks &= is_lock(&request.transaction, key, action);
-                lock.get_or_insert(key);
+                has_growth = true;
+            }
+            if after.minus(before) != Amount::default() {
+                grown.push((key.clone(), after.minus(before)));
             }
         }
     }
-    Ok(match lock {
-        None => Growth::None,
-        Some(_) if is_offset(added, removed) => Growth::Offset(added),
-        Some(key) if has_only_locks && added.bytes <= MAX_LOCK_BYTES && added.keys <= MAX_LOCK_KEYS => {
-            Growth::Lock(key.clone(), added)
-        }
-        Some(_) => Growth::Other,
+    Ok(if !has_growth {
+        Growth::None
+    } else if is_offset(added, removed) {
+        Growth::Offset(added)
+    } else if has_only_locks && added.bytes <= MAX_LOCK_BYTES && added.keys <= MAX_LOCK_KEYS {
+        Growth::Lock(added, grown)
+    } else {
+        Growth::Other
     })
 }
 

@@ -1,24 +1,20 @@
-//! Makes idempotency keys private to their user and tenant.
+//! Keeps idempotency keys from revealing values.
 //!
-//! A server that does not enforce authentication stores a key as the client sent it, and so does release 0.5.0. A server
-//! that replaces such a server must not apply a retry again. For a while after its start, it therefore looks for a record
-//! under that shared form first.
+//! The reply to a reused key tells whether two requests are equal, and so confirms a guess of a value. A client that
+//! may not read what it writes therefore gets a private form of its key. All other keys are stored as they were sent,
+//! so that a retry finds its record through a server of any release and any `auth.mode`.
 
 use crate::backend::{Backend, RecordRequest, TxnRequest, WriteRequest};
 use crate::reply::{self, Access};
 use bytes::Bytes;
 use scatter_auth::{Authorized, Caller, Permission};
 use scatter_protocol::command::Operation;
-use scatter_service::{Kind, Problem, WriteOutcome};
-use std::time::Duration;
-use tokio::time::Instant;
-
-/// The time after the start for which shared records are looked up. It exceeds the ten minutes for which a record is
-/// sure to last. Each lookup costs one read.
-const SHARED_LOOKUP_PERIOD: Duration = Duration::from_secs(15 * 60);
+use scatter_service::Problem;
 
 /// A request that can have an idempotency key.
 pub(super) trait Keyed: Clone {
+    fn has_idempotency_key(&self) -> bool;
+
     fn idempotency_key(&mut self) -> Option<&mut Bytes>;
 
     fn into_record(self) -> RecordRequest;
@@ -28,6 +24,10 @@ pub(super) trait Keyed: Clone {
 }
 
 impl Keyed for WriteRequest {
+    fn has_idempotency_key(&self) -> bool {
+        self.idempotency.is_some()
+    }
+
     fn idempotency_key(&mut self) -> Option<&mut Bytes> {
         self.idempotency.as_mut().map(|it| &mut it.key)
     }
@@ -43,6 +43,10 @@ impl Keyed for WriteRequest {
 }
 
 impl Keyed for TxnRequest {
+    fn has_idempotency_key(&self) -> bool {
+        self.idempotency_key.is_some()
+    }
+
     fn idempotency_key(&mut self) -> Option<&mut Bytes> {
         self.idempotency_key.as_mut()
     }
@@ -59,33 +63,21 @@ impl Keyed for TxnRequest {
 
 /// Returns true if the store has the result of `request`, and would only repeat that.
 pub(super) async fn is_recorded(backend: &impl Backend, request: &Authorized<impl Keyed>) -> Result<bool, Problem> {
-    let mut copy = (**request).clone();
-    if copy.idempotency_key().is_none() {
+    if !request.has_idempotency_key() {
         return Ok(false);
     }
-    let answer = backend.is_recorded(request.derive(copy.into_record())).await;
+    let answer = backend.is_recorded(request.derive((**request).clone().into_record())).await;
     answer.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))
 }
 
-/// Gives `request` the idempotency key under which it is stored. `started` is the server's start.
-pub(super) async fn make_private<T: Keyed>(
-    backend: &impl Backend,
-    started: Instant,
-    caller: &Caller,
-    request: &mut Authorized<T>,
-) -> Result<(), Problem> {
-    let mut private = T::clone(request);
-    let Some(key) = private.idempotency_key() else { return Ok(()) };
-    let Some(private_key) = caller.private_idempotency_key(key) else { return Ok(()) };
-    *key = private_key.into();
-    if started.elapsed() >= SHARED_LOOKUP_PERIOD || !is_recorded(backend, request).await? {
-        *request = request.derive(private);
-    } else if !request.is_readable(caller) {
-        // The record may be another user's, and its answer would confirm a guess of the value.
-        let detail = "a server that does not keep users' idempotency keys apart has recorded this one; the write may \
-                      have been applied, and is not repeated";
-        let problem = Problem { retryable: false, ..Problem::new(Kind::OutcomeUnknown, detail) };
-        return Err(problem.with_outcome(WriteOutcome::Unknown));
+/// Gives `request` the idempotency key under which it is stored.
+pub(super) fn scope<T: Keyed>(caller: &Caller, request: &mut Authorized<T>) {
+    if !request.has_idempotency_key() || request.is_readable(caller) {
+        return;
     }
-    Ok(())
+    let mut private = T::clone(request);
+    if let Some(key) = private.idempotency_key() {
+        *key = caller.private_idempotency_key(key).into();
+    }
+    *request = request.derive(private);
 }

@@ -112,9 +112,9 @@ impl Excess {
     }
 
     /// See [`Reserve::lend`]. Only a measured prefix has a reserve.
-    pub(super) fn lend(&self, growth: Amount, lock: Option<&Key>) -> bool {
+    pub(super) fn lend(&self, growth: Amount, locks: &[(Key, Amount)]) -> bool {
         let (Cause::Full(usage), Some(meter)) = (&self.cause, &self.meter) else { return false };
-        meter.state.lock().reserve.lend(self.quota, *usage, growth, lock)
+        meter.state.lock().reserve.lend(self.quota, *usage, growth, locks)
     }
 
     /// Waits until no other transaction of this server relies on the sizes of the prefix's keys.

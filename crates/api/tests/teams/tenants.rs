@@ -1,22 +1,28 @@
-//! Tests that users, and the tenants of one subject, share neither idempotency keys nor sessions.
+//! Tests that users and the tenants of one subject share no sessions, and learn nothing from idempotency keys.
 
 use super::{Server, put};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use scatter_auth::Mode;
+use scatter_auth::{Credentials, Mode};
 use serde_json::{Value, json};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
-/// The tenants `a` and `b` fill a placeholder, and `c` and `d` select entries with fixed prefixes. All may write
-/// `shared/`, but not read it.
+/// The tenants `a` and `b` fill a placeholder, and `c` and `d` select entries with fixed prefixes. `e` and `f` select
+/// entries that own nothing. All may write `shared/`, but not read it.
 const TENANTS: &str = "
 role.team = { own = ['t-{tenant}/'], write = ['shared/'] }
 role.c = { own = ['c/'], write = ['shared/'] }
 role.d = { own = ['d/'], write = ['shared/'] }
+role.e.write = ['e/', 'shared/']
+role.f.write = ['f/', 'shared/']
+role.viewer.read = ['public/']
 who.teams = { roles = ['team'], jwt = { issuer = 'own' } }
 who.c = { roles = ['c'], jwt = { issuer = 'own', unit = 'c' } }
 who.d = { roles = ['d'], jwt = { issuer = 'own', unit = 'd' } }
+who.e = { roles = ['e'], jwt = { issuer = 'own', unit = 'e' } }
+who.f = { roles = ['f'], jwt = { issuer = 'own', unit = 'f' } }
+who.viewers = { roles = ['viewer'], jwt = { issuer = 'own', viewer = true } }
 who.admins = { roles = ['operator'], jwt = { issuer = 'own', admin = true } }
 ";
 
@@ -72,8 +78,8 @@ async fn use_session(server: &Server, token: &str, id: &str, key: &str) -> (bool
 #[tokio::test]
 async fn a_session_looks_absent_to_the_other_tenants_of_its_subject() {
     let (issuer, server) = Issuer::start(TENANTS).await;
-    let tenants = [json!({ "tenant": "a" }), json!({ "tenant": "b" }), json!({ "unit": "c" }), json!({ "unit": "d" })];
-    let tokens = tenants.map(|claims| issuer.token(claims));
+    let claims = [("tenant", "a"), ("tenant", "b"), ("unit", "c"), ("unit", "d"), ("unit", "e"), ("unit", "f")];
+    let tokens = claims.map(|(name, value)| issuer.token(json!({ name: value })));
     for own in &tokens {
         let id = create(&server, own).await;
         for other in tokens.iter().filter(|other| *other != own) {
@@ -84,15 +90,26 @@ async fn a_session_looks_absent_to_the_other_tenants_of_its_subject() {
 }
 
 #[tokio::test]
+async fn a_further_permission_to_read_keeps_the_tenant() {
+    let (issuer, server) = Issuer::start(TENANTS).await;
+    let id = create(&server, &issuer.token(json!({ "unit": "e" }))).await;
+    let viewer = issuer.token(json!({ "unit": "e", "viewer": true }));
+    assert_eq!(use_session(&server, &viewer, &id, "e/k").await, (true, vec![200, 200, 201, 200, 204]));
+}
+
+#[tokio::test]
 async fn a_session_without_a_tenant_stays_with_the_tenant_of_its_keys() {
-    let entries = "role.all.write = ['*']\nwho.all = { roles = ['all'], jwt = { issuer = 'own' } }";
-    let (issuer, server) = Issuer::start(entries).await;
-    let [a, b] = ["a", "b"].map(|tenant| issuer.token(json!({ "tenant": tenant })));
-    let id = create(&server, &a).await;
-    assert_eq!(server.respond(&a, &format!("PUT /v1/kv/t-a/lock?session={id}"), &[], "").await.0, 201);
-    Issuer::configure(&server, TENANTS).await;
-    assert_eq!(use_session(&server, &b, &id, "t-b/k").await, (false, vec![404; 5]));
-    assert_eq!(use_session(&server, &a, &id, "t-a/k").await, (true, vec![200, 200, 201, 200, 204]));
+    for (claim, [own, other], prefix) in [("tenant", ["a", "b"], "t-"), ("unit", ["e", "f"], "")] {
+        // A JWT that matches no entry has no tenant, like all JWTs in release 0.5.0.
+        let (issuer, server) = Issuer::start("role.all.write = ['*']\nwho.anyone.roles = ['all']").await;
+        let [(a, a_key), (b, b_key)] =
+            [own, other].map(|name| (issuer.token(json!({ claim: name })), format!("{prefix}{name}/k")));
+        let id = create(&server, &a).await;
+        assert_eq!(server.respond(&a, &format!("PUT /v1/kv/{a_key}-lock?session={id}"), &[], "").await.0, 201);
+        Issuer::configure(&server, TENANTS).await;
+        assert_eq!(use_session(&server, &b, &id, &b_key).await, (false, vec![404; 5]));
+        assert_eq!(use_session(&server, &a, &id, &a_key).await, (true, vec![200, 200, 201, 200, 204]));
+    }
 }
 
 #[tokio::test]
@@ -106,7 +123,7 @@ async fn an_operator_who_ends_a_session_of_another_tenant_is_audited() {
 }
 
 #[tokio::test]
-async fn each_user_and_tenant_has_its_own_idempotency_keys() {
+async fn each_user_and_tenant_that_may_not_read_has_its_own_idempotency_keys() {
     let (issuer, server) = Issuer::start(TENANTS).await;
     let txn = json!({ "then": [put("shared/t")] }).to_string();
     let requests = [
@@ -118,8 +135,9 @@ async fn each_user_and_tenant_has_its_own_idempotency_keys() {
     let version = async || server.respond("root", "POST /v1/txn", &[], &txn).await.1["version"].as_u64().unwrap();
     // The second round has refreshed tokens, and only repeats the first.
     for (round, expected) in [(1, 4), (2, 0)] {
-        let tokens = ["a", "b"].map(|tenant| issuer.token(json!({ "tenant": tenant, "jti": round })));
-        for user in ["root", &tokens[0], &tokens[1]] {
+        let claims = [("tenant", "a"), ("tenant", "b"), ("unit", "e"), ("unit", "f")];
+        let tokens = claims.map(|(name, value)| issuer.token(json!({ name: value, "jti": round })));
+        for user in tokens.iter().map(String::as_str).chain(["root"]) {
             let before = version().await;
             for (line, body) in requests {
                 let headers =
@@ -132,20 +150,30 @@ async fn each_user_and_tenant_has_its_own_idempotency_keys() {
     assert_eq!(server.respond("root", "PUT /v1/kv/shared/a", &ONCE, "other").await.0, 422);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_retry_finds_a_shared_record_but_a_guess_learns_nothing() {
-    let entries = "role.blind.write = ['*']\n";
+/// A server without authentication stores each key as it was sent, like release 0.5.0.
+#[tokio::test]
+async fn the_retry_of_a_reader_finds_its_record_through_a_server_in_any_mode() {
+    for (first, second) in [(Mode::Off, Mode::On), (Mode::On, Mode::Off)] {
+        let first = Server::new(first, "");
+        let second = Server::with_memory(second, "", first.memory.clone());
+        for at in [&first, &second] {
+            assert_eq!(at.respond("root", "POST /v1/kv/n?add=1", &ONCE, "").await, (200, json!(1)));
+            assert_eq!(at.respond("root", "PUT /v1/kv/pin", &ONCE, "4").await.0, 201);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_guess_of_a_value_learns_nothing() {
     let line = scatter_auth::token::line(&super::token_of("blind"), 1 << 36);
-    let server = Server::new(Mode::On, &format!("{entries}who.blind = {{ roles = ['blind'], tokens = ['{line}'] }}"));
-    let earlier = Server::with_memory(Mode::Off, "", server.memory.clone());
-    for at in [&earlier, &server] {
-        assert_eq!(at.respond("root", "POST /v1/kv/n?add=1", &ONCE, "").await, (200, json!(1)));
-        assert_eq!(at.respond("root", "PUT /v1/kv/pin", &ONCE, "4").await.0, 201);
-    }
+    let users = format!("who.blind = {{ roles = ['blind'], tokens = ['{line}'] }}\nwho.anyone.roles = ['blind']");
     for guess in ["3", "4"] {
-        let (_, problem) = server.respond("blind", "PUT /v1/kv/pin", &ONCE, guess).await;
-        assert_eq!([&problem["outcome"], &problem["retryable"]], [&json!("unknown"), &json!(false)]);
+        let server = Server::new(Mode::On, &format!("role.blind.write = ['*']\n{users}"));
+        assert_eq!(server.respond("root", "PUT /v1/kv/pin", &ONCE, "4").await.0, 201);
+        assert_eq!(server.respond("blind", "PUT /v1/kv/pin", &ONCE, guess).await.0, 200);
+        let anonymous = server.auth.connection(None, None).caller(Credentials::None);
+        let request = http::Request::put("/v1/kv/pin").header(ONCE[0].0, ONCE[0].1);
+        let request = request.body(http_body_util::Full::new(bytes::Bytes::from(guess))).unwrap();
+        assert_eq!(server.api.respond(request, anonymous).await.status(), 200);
     }
-    tokio::time::sleep(Duration::from_secs(15 * 60)).await;
-    assert_eq!(server.respond("blind", "PUT /v1/kv/pin", &ONCE, "3").await.0, 200);
 }
