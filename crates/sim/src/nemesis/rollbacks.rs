@@ -93,7 +93,7 @@ impl World {
         }
         check_history(self)?;
         let operations = self.workload.history.len();
-        self.roll_back(script, &exits)?;
+        self.restore_snapshots(script, &exits)?;
 
         // The hosts that left first are the most likely to begin a new history.
         let mut order = Vec::from_iter(0..self.hosts.len());
@@ -147,7 +147,7 @@ impl World {
     }
 
     /// Lets the remaining hosts leave, and restores the snapshots.
-    fn roll_back(&mut self, script: &mut Script, exits: &[(usize, Exit)]) -> CheckResult {
+    fn restore_snapshots(&mut self, script: &mut Script, exits: &[(usize, Exit)]) -> CheckResult {
         let is_clean = script.snapshots.is_empty();
         script.cursors.extend(self.current_cursors(is_clean));
         for (host, (moment, exit)) in exits.iter().enumerate() {
