@@ -445,10 +445,10 @@ fn time_lost_in_restart_does_not_shorten_new_ttl() {
 
 /// A leader records the duration of an outage in its barrier (the first entry of its term). An earlier leader's
 /// configuration entry then replaces the barrier in that slot. The write that followed the barrier stays in the log,
-/// and the outage must not shorten that write's TTL.
+/// and the outage must not shorten that write's TTL. Only a group without marks adopts such a write.
 #[test]
 fn replaced_barrier_does_not_shorten_new_ttl() {
-    let (mut cluster, first, group) = bootstrap(ReadMode::Quorum);
+    let (mut cluster, first, group) = bootstrap_at(FeatureLevel::GROWTH, ReadMode::Quorum);
     let without = |node, more: &[Rule]| [&[lost(node, '*', None), lost('*', node, None)], more].concat();
     let [second, third]: [char; 2] =
         "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
