@@ -214,15 +214,9 @@ impl Entry {
         (self.kind == EntryKind::Mark).then(|| MarkEntry::from_all(self.body.clone()).ok()).flatten()
     }
 
-    /// Returns a feature level that the group has after this entry. It is zero if the entry proves none.
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
-        if self.kind == EntryKind::FeatureLevel {
-            FeatureLevel::from_all(self.body.clone()).unwrap_or_default()
-        } else if self.kind == EntryKind::Mark {
-            FeatureLevel::HISTORY
-        } else {
-            FeatureLevel(0)
-        }
+    /// Returns the level to which the entry raises its group.
+    pub(crate) fn feature_level(&self) -> Option<FeatureLevel> {
+        (self.kind == EntryKind::FeatureLevel).then(|| FeatureLevel::from_all(self.body.clone()).ok()).flatten()
     }
 
     /// Returns true if applying the entry can add a key or record with a TTL.

@@ -12,21 +12,24 @@ pub use gaps::Gaps;
 pub use marks::{Mark, MarkEntry, Marks, Stamp};
 
 use crate::codec_struct;
+use crate::types::GroupId;
 
-/// A group's replicated marks and gaps. Both are empty below [`crate::types::FeatureLevel::HISTORY`].
+/// A group's replicated marks and gaps. All fields are empty below [`crate::types::FeatureLevel::HISTORY`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct History {
     /// The marks of the last leaders.
     pub marks: Marks,
     /// The revisions that the group's positions have skipped.
     pub gaps: Gaps,
+    /// The group from which this one was split off, and that group's history up to the split.
+    pub origin: Option<(GroupId, Stamp)>,
 }
 
-codec_struct!(History { marks, gaps });
+codec_struct!(History { marks, gaps, origin });
 
 impl History {
     /// Returns the history of a new group that takes over positions of this one, and begins a log of its own.
-    pub(crate) fn inherited(&self) -> Self {
-        Self { marks: Marks::default(), gaps: self.gaps.clone() }
+    pub(crate) fn inherited(&self, origin: Option<(GroupId, Stamp)>) -> Self {
+        Self { marks: Marks::default(), gaps: self.gaps.clone(), origin }
     }
 }

@@ -204,6 +204,8 @@ bugs! {
     OlderHistoryWins => "older-history-wins",
     /// A leader adopts entries that were proposed before the last mark in its log.
     AdoptsStaleEntries => "adopts-stale-entries",
+    /// A group that a lost history has split off finds a majority beside its parent.
+    LostChildServes => "lost-child-serves",
     /// A watch resumes from a revision that its group has skipped.
     GapIgnored => "gap-ignored",
     /// A range transfer moves positions without their gaps.

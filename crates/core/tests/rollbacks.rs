@@ -5,6 +5,7 @@ use crate::harness::network::{Fate, Rule};
 use crate::harness::{Cluster, id};
 use scatter_core::group;
 use scatter_core::lineage::{Hold, Standing};
+use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::Key;
 use scatter_core::store::map::MapStore;
 
@@ -44,20 +45,26 @@ fn started() -> Cluster {
     cluster
 }
 
-/// Lets A and B write without C and change leaders twice per `round_trip`. Then restarts C and a rolled-back B, while A
-/// is down.
+/// Loses writes, and two changes of the leader per round trip.
 fn lose_writes(writes: usize, round_trips: usize) -> Cluster {
+    lose(|cluster| {
+        (0..writes).for_each(|_| write(cluster, "k", "lost"));
+        for (from, to) in [('A', 'B'), ('B', 'A')].repeat(round_trips) {
+            cluster.transfer_leader(from, to);
+            cluster.run(1_000);
+            assert_eq!(cluster.leader(), Some(to));
+        }
+    })
+}
+
+/// Lets A and B make `history` without C. Then restarts C and a rolled-back B, while A is down.
+fn lose(history: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = started();
     write(&mut cluster, "k", "first");
     cluster.crash('C');
     let host = cluster.host('B');
     let saved: (Disk, MapStore) = (host.disk.clone(), copy_store(&host.store));
-    (0..writes).for_each(|_| write(&mut cluster, "k", "lost"));
-    for (from, to) in [('A', 'B'), ('B', 'A')].repeat(round_trips) {
-        cluster.transfer_leader(from, to);
-        cluster.run(1_000);
-        assert_eq!(cluster.leader(), Some(to));
-    }
+    history(&mut cluster);
     "AB".chars().for_each(|node| cluster.crash(node));
     cluster.run(3_000);
     let host = cluster.host('B');
@@ -107,6 +114,32 @@ fn first_write_after_a_rollback_survives_the_crash_of_its_leader() {
     cluster.start('B');
     cluster.run(5_000);
     assert!("BC".chars().all(|node| value(&mut cluster, node, "later").is_some()));
+}
+
+#[test]
+fn child_of_a_lost_split_finds_no_majority() {
+    let mut cluster = lose(|cluster| {
+        let at = Key::new(b"k".to_vec()).expect("a key").position();
+        cluster.reshape('A', cluster.group(), "split", AdminOperation::Split { at });
+        cluster.run(500);
+    });
+    cluster.run(2_000);
+    write(&mut cluster, "k", "later");
+    // The witness's replica of the parent reaches nobody, as if the lost history had removed it.
+    let group = Some(cluster.group());
+    cluster.network.rules.extend([('A', 'C'), ('C', 'A')].map(|(from, to)| Rule {
+        from,
+        to,
+        group,
+        kind: None,
+        fate: Fate::Lost,
+    }));
+    cut(&mut cluster, 'A', 'B');
+    cluster.start('A');
+    cluster.run(10_000);
+    let child = cluster.names.group("g2").expect("the child");
+    assert!(cluster.process('C').applier.state(child).is_some(), "the witness has sent its snapshot");
+    assert_eq!(cluster.leader_of(child), None);
 }
 
 #[test]

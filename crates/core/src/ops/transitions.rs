@@ -10,7 +10,7 @@ use super::{
 };
 use crate::group::count::half;
 use crate::group::{Configuration, GroupState, Link, Links, Member, Role};
-use crate::history::Gaps;
+use crate::history::{Gaps, Stamp};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::KeyRange;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, LinksVersion, NodeId, OperationCounter, Slot};
@@ -148,6 +148,7 @@ impl GroupState {
             .iter()
             .map(|member| Member { incarnation: Incarnation(1), ..member.clone() })
             .collect();
+        let stamp = Stamp { decided: slot, mark: self.history.marks.last() };
         let mut child = Self {
             group: split.child,
             applied: Slot(1),
@@ -171,7 +172,7 @@ impl GroupState {
             keys: half(self.keys),
             bytes: half(self.bytes),
             has_exact_counts: false,
-            history: self.history.inherited(),
+            history: self.history.inherited(self.has_history().then_some((self.group, stamp))),
             ..self.clone()
         };
         if alone {
@@ -243,7 +244,7 @@ impl GroupState {
             children: self.children.iter().map(|(child, _)| (*child, first)).collect(),
             absorbed: self.absorbed.iter().map(|(group, _)| (*group, first)).collect(),
             range_changed_at: first,
-            history: self.history.inherited(),
+            history: self.history.inherited(None),
             ..self.clone()
         };
         child.absorbed.push((self.group, first));

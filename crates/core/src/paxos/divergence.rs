@@ -14,6 +14,7 @@
 use crate::codec::Encode;
 use crate::entry::{Entry, EntryKind};
 use crate::history::{Mark, MarkEntry, Stamp};
+use crate::input::ApplyReport;
 use crate::message::Message;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
@@ -29,8 +30,7 @@ const ROUNDS_BEGIN_AT: u64 = 1_767_225_600;
 impl ReplicaState {
     /// Returns the summary of the decided log, once the group has marks.
     pub(crate) fn stamp(&self) -> Option<Stamp> {
-        let has_marks = self.report.is_some() && self.decided_level >= FeatureLevel::HISTORY;
-        has_marks.then(|| Stamp { decided: self.decided, mark: self.marks.last() })
+        (self.decided_level >= FeatureLevel::HISTORY).then(|| Stamp { decided: self.decided, mark: self.marks.last() })
     }
 
     /// Returns the lowest round for a campaign. With correct clocks, it exceeds every round that a rollback has erased,
@@ -42,8 +42,11 @@ impl ReplicaState {
 
     /// Returns true if a message with this stamp may be handled. Otherwise stops the side with the older history.
     pub(crate) fn admits(&mut self, from: ReplicaName, theirs: Stamp, message: &Message, cx: &mut Context<'_>) -> bool {
-        if self.report.is_none() {
+        if self.report.is_none() && self.stamp().is_none() {
             return true;
+        }
+        if self.is_child_of_lost_split(cx) {
+            return false;
         }
         let contradicts = |stamp: Stamp| self.marks.contradict(self.decided, stamp);
         // A delayed reply can describe a history that this replica has lost since.
@@ -59,6 +62,23 @@ impl ReplicaState {
             self.send(from, Message::Diverged { stamp: theirs }, cx);
         }
         false
+    }
+
+    /// Returns true if this group began with a split that the local replica of its parent contradicts. A witness can
+    /// create such a replica here, and the two would then serve keys that the parent still has.
+    fn is_child_of_lost_split(&self, cx: &Context<'_>) -> bool {
+        let Some((parent, split)) = self.report.as_ref().and_then(|report| report.state.history.origin) else {
+            return false;
+        };
+        let parent = cx.local_replicas.get(&parent).map(|parent| &parent.state).filter(|it| it.stamp().is_some());
+        parent.is_some_and(|it| it.marks.contradict(it.decided, split)).or_bug(Bug::LostChildServes, || false)
+    }
+
+    /// Returns true if a snapshot belongs to another history. This replica may have decided a mark since it admitted
+    /// the last chunk.
+    pub(crate) fn contradicts_snapshot(&self, report: &ApplyReport) -> bool {
+        let stamp = Stamp { decided: report.applied, mark: report.state.history.marks.last() };
+        self.report.is_some() && self.marks.contradict(self.decided, stamp)
     }
 
     /// Returns the last slot that a new leader adopts, given the highest ballot's entry for each slot.
@@ -80,13 +100,15 @@ impl ReplicaState {
     /// can receive if it is further behind than the sender's marks reach.
     pub(crate) fn note_decided(&mut self, slot: Slot) -> bool {
         let Some((_, entry)) = self.log.get(slot) else { return true };
-        self.decided_level = self.decided_level.max(entry.feature_level());
+        self.decided_level = self.decided_level.max(entry.feature_level().unwrap_or_default());
         if let Some(entry) = entry.mark() {
             if !entry.follows(self.marks.last()) && !entry.mark.is_recovery {
                 self.has_diverged = true;
                 return false;
             }
             self.marks.push(entry.mark);
+            // A range transfer can have raised the level.
+            self.decided_level = self.decided_level.max(FeatureLevel::HISTORY);
         }
         true
     }
@@ -97,11 +119,11 @@ impl Leading<'_> {
     pub(super) fn propose_mark(&mut self, cx: &mut Context<'_>) -> Option<Slot> {
         let (state, ballot) = (&*self.state, self.leader.ballot);
         let adopted = || state.log.above(state.decided).filter(|(slot, ..)| *slot <= state.cursor.through);
-        let level = adopted().map(|(.., entry)| entry.feature_level()).fold(state.decided_level, FeatureLevel::max);
-        if level < FeatureLevel::HISTORY {
+        let last = adopted().filter_map(|(.., entry)| entry.mark()).last();
+        // An adopted `FeatureLevel` entry does not count, because another leader could replace it and keep the mark.
+        if state.decided_level < FeatureLevel::HISTORY && last.is_none() {
             return None;
         }
-        let last = adopted().filter_map(|(.., entry)| Entry::mark(entry)).last();
         let last = last.map_or(state.marks.last(), |entry| entry.mark);
         let boot_nonce = cx.record.nonces.first().copied().unwrap_or_default();
         // A child's first leader has had no campaign, so its ballot does not follow the clock.

@@ -117,6 +117,11 @@ impl Log {
         }
     }
 
+    /// Drops the entries above `slot` from memory. They must be entries that can never be decided.
+    pub(crate) fn forget_above(&mut self, slot: Slot) {
+        self.bytes -= self.entries.split_off(&slot.next()).values().map(|(_, entry)| entry.weight()).sum::<usize>();
+    }
+
     /// Returns the slot at which to truncate so that about `bytes` bytes remain on disk. Returns slot 0 if the log
     /// already fits in that size.
     #[must_use]

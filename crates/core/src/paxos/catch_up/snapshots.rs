@@ -249,6 +249,10 @@ impl Replica {
         self.state.awaits = None;
         self.state.partial_bytes = 0;
         cx.copy_space.on_installed(self.state.name.group);
+        if self.state.contradicts_snapshot(&report) {
+            self.state.has_diverged = true;
+            return;
+        }
         // Compare the snapshot with the applied slot, not the decided slot. A replica whose state machine is stalled
         // needs the snapshot even if its log has caught up.
         if self.state.report.is_some() && report.applied <= self.state.applied {

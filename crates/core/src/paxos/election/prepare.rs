@@ -201,7 +201,10 @@ impl Replica {
         let first = self.state.decided.next();
         let mut entries = Vec::new();
         let mut adopted = None;
-        if let Some(last) = self.state.last_adoptable(&accepted).or_bug(Bug::AdoptsNothing, || None) {
+        let last = self.state.last_adoptable(&accepted);
+        // The leader would take its own stale entries for proposals in flight.
+        self.state.log.forget_above(last.unwrap_or(self.state.decided));
+        if let Some(last) = last.or_bug(Bug::AdoptsNothing, || None) {
             for slot in (first.0..=last.0).map(Slot) {
                 let found = accepted.get(&slot).map(|(_, entry)| entry).filter(|entry| self.state.may_adopt(entry));
                 let entry = found.cloned().unwrap_or_else(|| Entry::noop(EntryClock::default()));
