@@ -56,6 +56,13 @@ pub struct ReadMessages {
     agreed: BTreeMap<(NodeId, NodeId), Vec<HeartbeatGroup>>,
 }
 
+impl ReadMessages {
+    /// Forgets the request numbers of a node whose boot counter has been rolled back.
+    pub(crate) fn forget_requests(&mut self, node: NodeId) {
+        self.last_requests.retain(|replica, _| replica.node != node);
+    }
+}
+
 impl World {
     /// Sends a probe read to every replica of the group, whatever its role, after the write at `slot` was acknowledged.
     /// This happens only if `slot` is a multiple of the plan's `probe_slot_interval`.

@@ -140,6 +140,8 @@ pub struct Workload {
     reads: Reads,
     /// The operations for the linearizability check.
     pub history: Vec<Operation>,
+    /// The index in the history of each write, by (client, lane, sequence number).
+    pub(crate) records: BTreeMap<(ClientId, u32, u64), usize>,
     /// The results of stale reads, as (key, version, value).
     pub stale: Vec<Applied>,
     workers: Vec<Worker>,
@@ -234,6 +236,7 @@ impl Workload {
             reads: plan.reads,
             random,
             history: Vec::new(),
+            records: BTreeMap::new(),
             stale: Vec::new(),
             workers,
             clients,

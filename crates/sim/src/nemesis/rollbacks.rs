@@ -162,6 +162,7 @@ impl World {
         script.stopped_at = Some(self.now);
         for (host, snapshot) in &script.snapshots {
             self.note([61, *host as u64, 9], || format!("host {host} is rolled back"));
+            snapshot.node().into_iter().for_each(|record| self.read_messages.forget_requests(record.node));
             (self.hosts[*host].disk, self.hosts[*host].replay) = (Disk::restore(snapshot), Default::default());
         }
         if !is_clean {
@@ -298,6 +299,10 @@ impl World {
     pub(crate) fn discard_lost_operations(&mut self, operations: usize) {
         if !self.observer.has_forked() {
             return;
+        }
+        // An entry that the lost history had replaced can give a write another outcome in the new one.
+        for record in self.observer.repeated_writes().filter_map(|write| self.workload.records.get(write)) {
+            self.workload.history[*record].end = End::Unknown;
         }
         let lost = BTreeSet::from_iter(self.observer.lost_writes());
         let is_lost = |key, version| lost.contains(&(key_of(key), Version(version)));

@@ -63,6 +63,9 @@ impl Workload {
             current.attempt = Some(attempt);
             current.attempts.sent();
             current.was_sent = true;
+            if let Some(record) = current.record.filter(|_| current.write.is_some()) {
+                self.records.insert((current.client, worker.lane, worker.sequence), record);
+            }
         }
         vec![
             ClientAction::Send { client, host, attempt, request },

@@ -8,8 +8,11 @@ use super::{Observer, SlotRecord};
 use crate::invariants::{InvariantViolation, require};
 use scatter_core::group::GroupState;
 use scatter_core::ring::Key;
-use scatter_core::types::{GroupId, Slot, Version};
+use scatter_core::types::{ClientId, GroupId, Slot, Version};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The client, lane and sequence number of a write.
+type WriteName = (ClientId, u32, u64);
 
 /// The record of a run that rolls back disks once.
 #[derive(Debug, Default)]
@@ -26,11 +29,18 @@ pub(super) struct Rollback {
     /// The versions that each slot has assigned, with the keys of their commands.
     written: Vec<(GroupId, Slot, Key, Version)>,
     lost_writes: BTreeSet<(Key, Version)>,
+    /// The slot in which each write got its outcome.
+    outcomes: Vec<(GroupId, Slot, WriteName)>,
+    lost_outcomes: Vec<WriteName>,
 }
 
 impl Rollback {
     pub(super) fn note_write(&mut self, group: GroupId, slot: Slot, keys: &[&Key], version: Version) {
         self.written.extend(keys.iter().map(|key| (group, slot, (*key).clone(), version)));
+    }
+
+    pub(super) fn note_outcome(&mut self, group: GroupId, slot: Slot, write: WriteName) {
+        self.outcomes.push((group, slot, write));
     }
 
     /// Returns true if the entry with this digest was proposed before the rollback.
@@ -82,12 +92,21 @@ impl Observer {
         else {
             return false;
         };
-        rollback.written.iter().any(|(of, slot, ..)| *of == group && (first..=last).contains(&slot))
+        let is_new = |slot: &Slot| !rollback.is_former(self.groups[&group].slots[slot.0 as usize].decided);
+        rollback.written.iter().any(|(of, slot, ..)| *of == group && (first..=last).contains(&slot) && is_new(slot))
     }
 
     /// Returns the keys and versions of the lost history's writes.
     pub(crate) fn lost_writes(&self) -> impl Iterator<Item = &(Key, Version)> {
         self.rollback.iter().flat_map(|rollback| &rollback.lost_writes)
+    }
+
+    /// Returns the writes that have an outcome in both histories.
+    pub(crate) fn repeated_writes(&self) -> impl Iterator<Item = &WriteName> {
+        self.rollback
+            .iter()
+            .flat_map(|rollback| &rollback.lost_outcomes)
+            .filter(|write| self.lanes.contains_key(*write))
     }
 
     /// Returns true if `group` has forked, and a state at slot `applied` precedes the fork.
@@ -104,7 +123,8 @@ impl Observer {
     /// entries from before the rollback.
     ///
     /// # Errors
-    /// I147: a diverged replica decides an entry that is not of the lost history.
+    /// I147: a diverged replica decides an entry that is not of the lost history. I148: an entry from before the
+    /// rollback follows a later one.
     pub(super) fn decides_lost_entry(
         &mut self,
         host: usize,
@@ -127,6 +147,10 @@ impl Observer {
             rollback.diverged.insert((host, group));
         }
         let has_diverged = rollback.diverged.contains(&(host, group));
+        let follows_new = record.slots.get(slot.0 as usize - 1).is_some_and(|it| !rollback.is_former(it.decided));
+        require(148, has_diverged || !follows_new || !rollback.is_former(digest), || {
+            format!("host {host} revives an entry from before the rollback at slot {slot} of group {group}")
+        })?;
         // A paused leader can still receive the acknowledgements of entries that no host has decided yet.
         require(147, !has_diverged || lost == digest || (lost == 0 && rollback.is_former(digest)), || {
             format!("host {host} continues the lost history of group {group} with a new entry at slot {slot}")
@@ -180,9 +204,12 @@ impl Observer {
             rollback.decided_by.iter().filter(|((other, of), slot)| *other != host && *of == group && **slot >= first);
         rollback.diverged.extend(ahead.map(|(replica, _)| *replica));
         let lost_groups = &rollback.lost_groups;
-        let lost = rollback
-            .written
-            .extract_if(.., |(of, slot, ..)| (*of == group && *slot >= first) || lost_groups.contains(of));
+        let is_lost = |of: GroupId, slot: Slot| (of == group && slot >= first) || lost_groups.contains(&of);
+        let lost = rollback.written.extract_if(.., |(of, slot, ..)| is_lost(*of, *slot));
         rollback.lost_writes.extend(lost.map(|(_, _, key, version)| (key, version)));
+        for (.., write) in rollback.outcomes.extract_if(.., |(of, slot, _)| is_lost(*of, *slot)) {
+            self.lanes.remove(&write);
+            rollback.lost_outcomes.push(write);
+        }
     }
 }

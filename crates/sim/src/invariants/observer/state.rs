@@ -244,8 +244,11 @@ impl Observer {
         for (command, outcome) in commands.into_iter().zip(outcomes) {
             let (Ok(command), CommandOutcome::Write(outcome)) = (Command::from_all(command), outcome) else { continue };
             if let (Some(lane), true) = (&command.lane, is_recorded(outcome)) {
-                let known =
-                    self.lanes.entry((lane.client_id, lane.lane, lane.sequence)).or_insert_with(|| outcome.clone());
+                let write = (lane.client_id, lane.lane, lane.sequence);
+                if let Some(rollback) = self.rollback.as_mut().filter(|_| !self.lanes.contains_key(&write)) {
+                    rollback.note_outcome(group, slot, write);
+                }
+                let known = self.lanes.entry(write).or_insert_with(|| outcome.clone());
                 require(10, known == outcome, || {
                     format!("slot {slot} of group {group}: {command:?} was {known:?} before, now {outcome:?}")
                 })?;
