@@ -71,7 +71,7 @@ codec_struct!(Progress { nonce, position, is_restored });
 /// The latest state of a handshake's recipient that the sender has seen.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Seen {
-    /// The recipient's boot.
+    /// The recipient's boot, or boot zero if the sender knows the recipient only as a member of its groups.
     pub record: PeerRecord,
     /// The recipient's position in that boot, or zero if it is unknown.
     pub position: u64,

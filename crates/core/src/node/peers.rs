@@ -34,7 +34,9 @@ impl Node {
     }
 
     fn seen(&self, node: NodeId) -> Option<Seen> {
-        let (record, sighting) = (*self.peers.get(&node)?, self.lineage().sighting(node));
+        // Two followers may never have met. A late witness must still learn that their group has served without it.
+        let unmet = || self.shares_group(node).then_some(PeerRecord { node, boot: 0, nonce: 0, fenced: false });
+        let (record, sighting) = (self.peers.get(&node).copied().or_else(unmet)?, self.lineage().sighting(node));
         Some(Seen {
             record,
             position: sighting.filter(|it| it.nonce == record.nonce).map_or(0, |it| it.position),
