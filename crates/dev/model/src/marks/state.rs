@@ -94,7 +94,7 @@ pub(super) struct State {
     pub(super) rollback: Option<Rollback>,
     pub(super) elections: u8,
     pub(super) writes: u8,
-    /// For each write, its slot once a leader has decided it, or else 0.
+    /// For each write, its slot once the leader that proposed it has decided it, or else 0.
     pub(super) acknowledged: [u8; SLOTS],
 }
 

@@ -83,7 +83,9 @@ impl Rules {
                 self.replicate(&mut state, leader, follower, length);
                 if replies {
                     let disk = &mut state.disks[leader];
-                    for slot in disk.decided..length {
+                    // A leader has no clients for the writes that it has adopted.
+                    let (mark, _) = disk.mark_within(state.leading[leader]?);
+                    for slot in disk.decided.max(mark)..length {
                         if let Entry::Write(write) = disk.log[usize::from(slot)] {
                             state.acknowledged[usize::from(write)] = slot;
                         }
