@@ -71,7 +71,10 @@ fn check_keys(servers: &[SocketAddr], expected: &Expected, is_restored: bool) {
         }
     }
     let existing = expected.iter().filter(|(_, row)| row.is_some()).map(|(key, _)| key.clone());
-    assert_eq!(list_keys(servers[0]), existing.collect());
+    // The keys under `locks/` end with their sessions.
+    let mut listed = list_keys(servers[0]);
+    listed.retain(|key| !key.starts_with("locks/"));
+    assert_eq!(listed, existing.collect());
 }
 
 fn hex_digit(nibble: u8) -> char {
