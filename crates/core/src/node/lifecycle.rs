@@ -46,9 +46,13 @@ impl Node {
                 replica.state.inviter = inviter;
                 replica.state.unsynced.push_back((self.next_write, Unsynced::Created));
                 self.replicas.insert(child.group, Box::new(replica));
+                // After a rollback of this node's disk, an earlier process may already have led the first ballot.
+                let is_own_split = report.state.history.origin.is_none_or(|(parent, split)| {
+                    self.replicas.get(&parent).is_some_and(|parent| parent.state.proposed_split == split.decided)
+                });
                 self.with_replica(now, child.group, effects, |replica, cx| {
                     replica.on_child_created(report, cx);
-                    if leader == child.node {
+                    if leader == child.node && is_own_split {
                         replica.lead_first_ballot(cx);
                     }
                 });

@@ -36,6 +36,7 @@ impl Replica {
             marks: Marks::default(),
             decided_level: FeatureLevel::FIRST,
             has_diverged: false,
+            proposed_split: Slot(0),
             leader_decided: Slot(0),
             last_entry_at: cx.now.instant,
             became_idle: false,

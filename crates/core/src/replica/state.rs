@@ -53,6 +53,8 @@ pub(crate) struct ReplicaState {
     pub(crate) decided_level: FeatureLevel,
     /// True if the group has continued without entries that this replica has decided. The node then stops.
     pub(crate) has_diverged: bool,
+    /// The slot of the last split that this process has proposed, or zero.
+    pub(crate) proposed_split: Slot,
     /// The highest decided slot that a leader has announced. It exceeds `decided` while entries are missing.
     pub(crate) leader_decided: Slot,
     /// The time at which the newest entry arrived.

@@ -181,6 +181,9 @@ impl Leading<'_> {
         if withdraws {
             self.leader.structural = Some(Structural { slot, adopted: false, members: false });
         }
+        if kind == EntryKind::Split {
+            self.state.proposed_split = slot;
+        }
         if kind == EntryKind::Correct {
             self.leader.count = Count::Proposed(slot);
         }
