@@ -21,7 +21,7 @@ pub(crate) enum BackupCommand {
     Follow(Follow),
     /// Tells the cluster that `backup follow` was stopped for good, which ends the warnings about it
     Unfollow,
-    /// Reverts the changes of a period, except for keys that have changed again since
+    /// Reverts the changes of a period; writes nothing if a key has changed again, or a transaction would be divided
     #[command(after_help = S3_HELP)]
     Undo(Undo),
     /// Lists the earlier values of a key from a continuous backup, newest first
@@ -91,7 +91,7 @@ pub(crate) struct Undo {
     /// A time after the last bad write; `now` waits for the next restore point
     #[arg(long, value_name = "TIME", value_parser = Bound::parse)]
     pub(super) to: Bound,
-    /// Reverts only the keys with this prefix; may be repeated
+    /// Reverts only the keys with this prefix, which must cover whole transactions; may be repeated
     #[arg(long)]
     pub(super) prefix: Vec<OsString>,
     /// Also reverts the keys in doubt, whose changes may lie just before --from or just after --to

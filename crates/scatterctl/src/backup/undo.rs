@@ -21,6 +21,7 @@ use crate::escape;
 use crate::keys::{Pacer, bulk_exit_code, key_count, printable};
 use crate::output::{Output, confirm, print_stderr};
 use crate::remote::Remote;
+use check::{Obstacle, STOP_WRITERS};
 use history::History;
 use plan::{Difference, Plan};
 use serde_json::{Value, json};
@@ -87,13 +88,15 @@ pub(super) async fn undo(remote: &Remote, output: &Output, options: Undo) -> Res
         });
         if text.is_some() || output.is_json() { job.print(&document, text.unwrap_or_default()) } else { Ok(()) }
     };
+    let left_keys = job.left_keys(&period).map(|text| Obstacle { text, remedy: Some(STOP_WRITERS) });
     if !options.partial
-        && let Some(obstacle) = job.left_keys(&period).or(checked.obstacle)
+        && let Some(Obstacle { text, remedy }) = left_keys.or(checked.obstacle)
     {
         print_result(None)?;
+        let remedy = remedy.map(|remedy| format!("{remedy}, or ")).unwrap_or_default();
         let text = format!(
-            "found {obstacle}; nothing was written; stop the writers and pass a later --to, or pass --partial to \
-             revert key by key, which can divide transactions"
+            "found {text}; nothing was written; {remedy}pass --partial to revert key by key, which can divide \
+             transactions"
         );
         return Err(Failure::new(Exit::ConditionFailed, text));
     }

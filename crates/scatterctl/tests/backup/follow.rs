@@ -16,7 +16,7 @@ pub(super) fn put(key: &str, version: u64) -> Value {
     json!({ "key": key, "version": version, "value": version.to_string() })
 }
 
-fn sample_with(puts: &[(&str, u64)]) -> Data {
+pub(super) fn sample_with(puts: &[(&str, u64)]) -> Data {
     let puts = puts.iter().map(|(key, version)| (key.as_bytes().to_vec(), (version.to_string().into_bytes(), None)));
     sample().into_iter().filter(|(_, (_, ttl_ms))| ttl_ms.is_none()).chain(puts).collect()
 }
@@ -39,6 +39,20 @@ impl Setup {
     /// Runs a follower for exactly one restore point, and kills it. Returns the time of that point.
     pub(super) async fn follow_once(&self, target: &str) -> String {
         self.follow_slowly(target).await.kill().await.expect("killed");
+        self.chains(target, "to").await.pop().expect("a chain")
+    }
+
+    /// Starts a new chain whose full backup has `data`, after a gap. Returns the time of its only restore point.
+    pub(super) async fn follow_after_gap(&self, target: &str, data: Data) -> String {
+        self.deliver(500, &[put("evicted", 500)]);
+        {
+            let mut mock = self.mock.lock();
+            (mock.evicted_changes, mock.data) = (mock.changes.len(), data);
+        }
+        let reported = self.more_requests(REPORT, 1);
+        let mut child = self.spawn("", &format!("backup follow --every 1h {target} 2>log"));
+        reported.await;
+        child.kill().await.expect("killed");
         self.chains(target, "to").await.pop().expect("a chain")
     }
 
@@ -66,7 +80,7 @@ impl Setup {
         (mock.cluster, mock.ring) = ("1", [Position::first()].into_iter().chain((1..groups).map(start)).collect());
     }
 
-    async fn chains(&self, target: &str, field: &str) -> Vec<String> {
+    pub(super) async fn chains(&self, target: &str, field: &str) -> Vec<String> {
         let list = self.json(&format!("backup list {target}")).await;
         list["chains"].as_array().expect("a list").iter().filter_map(|it| it[field].as_str()).map(Into::into).collect()
     }

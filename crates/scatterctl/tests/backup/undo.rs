@@ -1,10 +1,10 @@
 //! `backup undo` with scripted changes. Most versions are far from the clock, so they tell no time.
 
-use crate::backup::follow::put;
+use crate::backup::follow::{put, sample_with};
 use crate::backup::mock::Fault::{Delay, Hang};
 use crate::backup::{Setup, finish, signal};
 use serde_json::{Value, json};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::fd::FromRawFd as _;
 use std::ptr::null_mut;
@@ -94,6 +94,59 @@ async fn set_that_exceeds_a_transaction_needs_a_partial_undo() {
         let undo = transactions(&setup, &[&Vec::from_iter(keys.iter().map(String::as_str))]).await;
         setup.expect(code, &undo, message).await;
         assert_eq!(setup.take_data().len(), if code == 0 { 0 } else { count });
+    }
+}
+
+#[tokio::test]
+async fn prefix_divides_no_transaction_unless_a_partial_undo_is_requested() {
+    for (options, expected) in
+        [("--partial", "bad bad bad USERS/1 USERS/2"), ("--prefix flat1", "FLAT1 bad bad USERS/1 USERS/2")]
+    {
+        let setup = Setup::new().await;
+        let undo = transactions(&setup, &[&["users/1", "flat1"], &["users/2"], &["flat2", "flat3"]]).await;
+        let message = "`users/1` changed together with a key that --prefix does not select";
+        for options in ["--dry-run", ""] {
+            setup.expect(4, &format!("{undo} --prefix users/ {options}"), message).await;
+        }
+        assert_eq!(values(&setup), "bad bad bad bad bad");
+        setup.expect(0, &format!("{undo} --prefix users/2"), "restored 1 key").await;
+        setup.expect(0, &format!("{undo} --prefix users/ {options}"), "restored").await;
+        assert_eq!(values(&setup), expected);
+    }
+}
+
+#[tokio::test]
+async fn changes_in_a_gap_form_one_set() {
+    let setup = Setup::new().await;
+    let from = setup.follow_once("t").await;
+    let mut data = sample_with(&[]);
+    data.retain(|key, _| key != b"users/1" && key != b"flat1");
+    let to = setup.follow_after_gap("t", data).await;
+    setup.take_data();
+    let undo = format!("backup undo t --from {from} --to {to}");
+    setup.expect(4, &format!("{undo} --prefix users/"), "does not select (all changes in a gap").await;
+    assert_eq!(values(&setup), "");
+    setup.expect(0, &undo, "restored 2 keys").await;
+    assert_eq!([setup.requests("POST /v1/txn").len(), setup.requests(WRITE).len()], [1, 0]);
+}
+
+#[tokio::test]
+async fn damage_inside_the_period_needs_a_partial_undo() {
+    for is_missing in [false, true] {
+        let setup = Setup::new().await;
+        let [from, _] = damage(&setup).await;
+        setup.follow_once("t").await;
+        let mut data = sample_with(&[]);
+        data.retain(|key, _| key != b"users/1");
+        let to = setup.follow_after_gap("t", data).await;
+        setup.take_data();
+        let mut files = fs::read_dir(setup.path(&setup.chains("t", "location").await[0])).unwrap().map(Result::unwrap);
+        let path = files.find(|file| file.file_name().to_string_lossy().starts_with("00000002-")).unwrap().path();
+        if is_missing { fs::remove_file(path) } else { fs::write(path, "damaged") }.unwrap();
+        let undo = format!("backup undo t --from {from} --to {to}");
+        setup.expect(4, &undo, "damage that hides which keys changed together").await;
+        assert_eq!(values(&setup), "");
+        setup.expect(0, &format!("{undo} --partial"), "restored 1 key").await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Compares each changed key with its current state. Nothing is written yet.
 
-use super::links::SetId;
+use super::links::{Links, SetId, UNSELECTED};
 use super::plan::{Difference, Plan};
 use super::revert::{Sets, SetsBuilder};
 use super::{Action, Job, MAX_CONCURRENT_REQUESTS, of_key};
@@ -20,8 +20,16 @@ pub(super) struct Checked {
     pub(super) restores: u64,
     pub(super) deletes: u64,
     /// The reason why the writes could divide a transaction, apart from skipped keys and those in doubt.
-    pub(super) obstacle: Option<String>,
+    pub(super) obstacle: Option<Obstacle>,
 }
+
+pub(super) struct Obstacle {
+    pub(super) text: String,
+    /// What the user can do instead of `--partial`.
+    pub(super) remedy: Option<&'static str>,
+}
+
+pub(super) const STOP_WRITERS: &str = "stop the writers and pass a later --to";
 
 enum Finding {
     /// The key is as the period left it. It has this version, or 0 if it is absent.
@@ -64,11 +72,7 @@ impl Job<'_> {
             }
         }
         let sets = sets.finish().map_err(temporary_error)?;
-        let obstacle = if plan.links.is_incomplete && restores + deletes > 0 {
-            Some("too many keys that changed in transactions to keep them together".to_owned())
-        } else {
-            find_obstacle(&sets, &returned).map_err(temporary_error)?
-        };
+        let obstacle = find_obstacle(&sets, &plan.links, &returned).map_err(temporary_error)?;
         Ok(Checked { sets, restores, deletes, obstacle })
     }
 
@@ -103,17 +107,24 @@ impl Job<'_> {
 }
 
 /// An undo writes all keys of a set or none, so a set of which only some keys have `returned` had another writer.
-fn find_obstacle(sets: &Sets, returned: &HashSet<SetId>) -> std::io::Result<Option<String>> {
+fn find_obstacle(sets: &Sets, links: &Links, returned: &HashSet<SetId>) -> std::io::Result<Option<Obstacle>> {
     let mut reader = sets.reader()?;
     while let Some(set) = reader.next()? {
-        let others = if set.is_too_large {
-            "more than one transaction can revert"
+        if let Some(why) = &links.why_unknown {
+            return Ok(Some(Obstacle { text: why.clone(), remedy: None }));
+        }
+        let (others, remedy) = if set.id == Some(UNSELECTED) {
+            ("a key that --prefix does not select", Some("add its prefix, which --dry-run without --prefix shows"))
+        } else if set.is_too_large {
+            ("more than one transaction can revert", None)
         } else if set.id.is_some_and(|id| returned.contains(&id)) {
-            "a key that has changed again"
+            ("a key that has changed again", Some(STOP_WRITERS))
         } else {
             continue;
         };
-        return Ok(Some(format!("that `{}` changed together with {others}", printable(set.rows[0].key()))));
+        let note = if links.has_gap { " (all changes in a gap of the backup count as one transaction)" } else { "" };
+        let text = format!("that `{}` changed together with {others}{note}", printable(set.rows[0].key()));
+        return Ok(Some(Obstacle { text, remedy }));
     }
     Ok(None)
 }

@@ -52,39 +52,73 @@ impl Plan {
             inner(&to, to.earliest).await?,
             Some(later_writes(source, &to, selections).await?),
         ];
-        let mut plan = Self { from: from.time, to: to.time, links: Links::default(), runs };
-        if !options.partial {
-            plan.links = plan.link(source, [&from, &to], selections).await?;
-        }
-        Ok(plan)
-    }
-
-    async fn link(&self, source: &Store, [from, to]: [&Edge; 2], selections: &[Selection]) -> Result<Links, Failure> {
-        let mut changes = Changes::new();
-        let mut add = |row: Row| {
-            let is_wanted = from.earliest < row.version && row.version <= to.latest && !row.is_expiry;
-            if is_wanted { changes.push(row.key(), row.version) } else { Ok(()) }
-        };
-        let risk = "keys that changed together may be reverted separately";
-        read_changes(source, from, Some(to.point.time), selections, risk, &mut add).await?;
-        // A change in a gap shows only as a version in the next full backup.
-        let mut differences = self.differences().map_err(temporary_error)?;
-        while let batch = differences.next_batch().map_err(temporary_error)?
-            && !batch.is_empty()
-        {
-            batch.into_iter().try_for_each(|difference| add(difference.new)).map_err(temporary_error)?;
-        }
-        changes.link().map_err(temporary_error)
+        let links = if options.partial { Links::default() } else { link(source, [&from, &to], selections).await? };
+        Ok(Self { from: from.time, to: to.time, links, runs })
     }
 
     /// Reads from the start. Only one result may be in use.
     pub(super) fn differences(&self) -> io::Result<Differences<'_>> {
-        self.runs
-            .iter()
-            .map(|run| run.as_ref().map(Run::reader).transpose())
-            .collect::<io::Result<_>>()
-            .map(Differences)
+        Differences::new(&self.runs)
     }
+}
+
+/// Reads the period's changes of all keys, because a transaction can reach beyond the selections.
+async fn link(source: &Store, [from, to]: [&Edge; 2], selections: &[Selection]) -> Result<Links, Failure> {
+    let mut changes = Changes::new(selections);
+    let add = |row: Row| {
+        let is_wanted = from.earliest < row.version && row.version <= to.latest && !row.is_expiry;
+        if is_wanted { changes.push(row.key(), row.version) } else { Ok(()) }
+    };
+    let (mut ends, damage) = read_changes(source, from, Some(to.point.time), &[Selection::default()], add).await?;
+    if let Some(Failure { text, .. }) = damage.first() {
+        return Ok(Links::unknown(format!("damage that hides which keys changed together ({text})")));
+    }
+    ends.sort_by_key(|end| end.point.base.received_ms);
+    let (mut reached, mut has_gap) = (&from.point, false);
+    // Each gap gets a version that no write has.
+    for (nth, end) in (0..).zip(&ends) {
+        if reached.time >= end.time.min(to.point.time) {
+            continue;
+        }
+        let base = &end.point.base;
+        if base.version > reached.point.version || base.received_ms > reached.time.0 {
+            has_gap |= read_gap(reached, end, |key| changes.push(key, u64::MAX - nth)).await? > 1;
+        }
+        reached = end;
+    }
+    let mut links = changes.link().map_err(temporary_error)?;
+    links.has_gap = has_gap;
+    Ok(links)
+}
+
+/// Visits and counts the keys that differ between `before` and the full backup of `after`. Any of them may have changed
+/// together, because a full backup has no versions of deletes or of overwritten puts.
+async fn read_gap(
+    before: &RestorePoint,
+    after: &RestorePoint,
+    mut visit: impl FnMut(&[u8]) -> io::Result<()>,
+) -> Result<u64, Failure> {
+    let (everything, base, mut count) = ([Selection::default()], &after.point.base, 0);
+    let runs = [
+        Some(before.replay(&everything).await?),
+        Some(after.replay_through(base.version, &everything).await?),
+        None,
+        None,
+        None,
+    ];
+    let mut differences = Differences::new(&runs).map_err(temporary_error)?;
+    while let batch = differences.next_batch().map_err(temporary_error)?
+        && !batch.is_empty()
+    {
+        for Difference { old, new, .. } in batch {
+            // An expiry belongs to no transaction.
+            if old.exists_at(base.received_ms) || new.value.is_some() {
+                visit(old.key()).map_err(temporary_error)?;
+                count += 1;
+            }
+        }
+    }
+    Ok(count)
 }
 
 /// Returns the keys that were written or deleted after the period, without their values.
@@ -93,58 +127,68 @@ async fn later_writes(source: &Store, end: &Edge, selections: &[Selection]) -> R
     let visit = |row: Row| {
         if row.version <= end.latest || row.is_expiry { Ok(()) } else { sorter.push(Row { value: None, ..row }) }
     };
-    read_changes(source, end, None, selections, "keys deleted again after --to may return", visit).await?;
+    let (_, damage) = read_changes(source, end, None, selections, visit).await?;
+    for Failure { text, .. } in damage {
+        print_stderr(&format!("warning: keys deleted again after --to may return: {text}"));
+    }
     sorter.finish().map_err(temporary_error)
 }
 
 /// Visits at least the changes from `start` to the restore point at `end`, or else to the last one, in all chains of
-/// the cluster. A damaged chain causes a warning of `risk`.
+/// the cluster. Returns the last restore point that was read in each chain, and the damage that has hidden changes.
 async fn read_changes(
     source: &Store,
     start: &Edge,
     end: Option<Moment>,
     selections: &[Selection],
-    risk: &str,
     mut visit: impl FnMut(Row) -> io::Result<()>,
-) -> Result<(), Failure> {
-    let (origin, warn) =
-        (start.point.point.base.origin(), |it: Failure| print_stderr(&format!("warning: {risk}: {}", it.text)));
+) -> Result<(Vec<RestorePoint>, Vec<Failure>), Failure> {
+    let (origin, mut ends, mut damage) = (start.point.point.base.origin(), Vec::new(), Vec::new());
     for chain in Chain::find_all(source).await?.iter().filter(|chain| chain.cluster.is_none() || chain.is_of(origin)) {
+        if end.is_some() && chain.first() > end {
+            continue;
+        }
         let needed = chain.times.iter().copied().find(|time| end.is_some_and(|end| *time >= end)).or(chain.last());
         if needed > chain.intact_until.max(Some(start.time)) {
-            chain.check().unwrap_or_else(warn);
+            damage.extend(chain.check().err());
         }
         let Some(last) = needed.min(chain.intact_until).filter(|last| *last > start.time) else { continue };
         let mut has_visit_failed = false;
         let visit = |row| visit(row).inspect_err(|_| has_visit_failed = true).map_err(temporary_error);
         let read = async {
-            RestorePoint::open((chain.store.clone(), last)).await?.changes_since(start.time, selections, visit).await
+            let point = RestorePoint::open((chain.store.clone(), last)).await?;
+            point.changes_since(start.time, selections, visit).await?;
+            Ok::<_, Failure>(point)
         };
-        if let Err(failure) = read.await {
-            if has_visit_failed {
-                return Err(failure);
-            }
-            warn(failure);
+        let result = read.await;
+        match result {
+            Ok(point) => ends.push(point),
+            Err(failure) if has_visit_failed => return Err(failure),
+            Err(failure) => damage.push(failure),
         }
     }
-    Ok(())
+    Ok((ends, damage))
 }
 
 pub(super) struct Differences<'a>(Vec<Option<Reader<'a>>>);
 
-impl Differences<'_> {
+impl<'a> Differences<'a> {
+    fn new(runs: &'a [Option<Run>; 5]) -> io::Result<Self> {
+        runs.iter().map(|run| run.as_ref().map(Run::reader).transpose()).collect::<io::Result<_>>().map(Self)
+    }
+
     /// Returns an empty batch at the end.
     pub(super) fn next_batch(&mut self) -> io::Result<Vec<Difference>> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES
-            && let [Some(old), Some(new), inner_old, inner_new, Some(later)] = self.next_key()?
+            && let [Some(old), Some(new), inner_old, inner_new, later] = self.next_key()?
         {
             let olds = [&old, inner_old.as_ref().unwrap_or(&old)];
             let news = [&new, inner_new.as_ref().unwrap_or(&new)];
             if olds.iter().any(|old| news.iter().any(|new| needs_undo(old, new))) {
                 let is_in_doubt = [olds, news].iter().any(|[outer, inner]| outer.version != inner.version);
                 // The end of a session deletes its keys, which is no decision of a later writer.
-                let has_later_write = later.version > 0 && !new.has_session;
+                let has_later_write = later.is_some_and(|later| later.version > 0) && !new.has_session;
                 bytes += old.size() + new.size();
                 batch.push(Difference { old, new, is_in_doubt, has_later_write });
             }
