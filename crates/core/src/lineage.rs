@@ -121,16 +121,17 @@ pub enum Verdict {
     RolledBack,
     /// The node was rolled back, but the cluster has continued from its older state. The witness accepts the node.
     Overtaken,
-    /// As `Overtaken`, but the witness's own replicas may contradict the cluster's new history, so the witness stops.
+    /// As `Overtaken`, but nothing shows whether the witness's replicas contradict the new history, so it stops.
     LateWitness,
     /// The node that the witness knows is at another address, and both have served. The two refuse each other.
     Forked,
 }
 
 impl Verdict {
-    /// Returns the verdict of the node that sent `witness` on the node that sent `node`.
+    /// Returns the verdict of the node that sent `witness` on the node that sent `node`. `has_marks` is true if
+    /// [history marks](crate::history) stop any diverged replica of their common groups.
     #[must_use]
-    pub fn of(witness: &Hello, node: &Hello) -> Self {
+    pub fn of(witness: &Hello, node: &Hello, has_marks: bool) -> Self {
         let Some(witness) = &witness.account else { return Self::Consistent };
         let Some(seen) = witness.seen.as_ref().filter(|seen| node.lacks(seen)) else { return Self::Consistent };
         let Some(account) = &node.account else { return Self::RolledBack };
@@ -147,7 +148,11 @@ impl Verdict {
             Self::Forked
         } else if (!seen.shares_group || witness.progress.is_restored).or_bug(Bug::LateWitnessJoins, || true) {
             Self::Overtaken
-        } else if witness.has_leaders || !node.seen().is_some_and(|theirs| is_after_rollback(theirs.served)) {
+        } else if !node.seen().is_some_and(|theirs| is_after_rollback(theirs.served)) {
+            Self::RolledBack
+        } else if has_marks {
+            Self::Overtaken
+        } else if witness.has_leaders {
             Self::RolledBack
         } else {
             Self::LateWitness

@@ -95,6 +95,26 @@ fn witness_that_meets_only_the_third_voter_is_held() {
 }
 
 #[test]
+fn only_a_witness_that_has_diverged_is_held() {
+    for lost in [0, 3] {
+        // A sees a boot of B that the rollback erases.
+        let mut cluster = lose(|cluster| {
+            cluster.crash('B');
+            cluster.start('B');
+            cluster.run(1_000);
+            (0..lost).for_each(|_| write(cluster, "k", "lost"));
+        });
+        cluster.run(2_000);
+        write(&mut cluster, "later", "x");
+        cluster.start('A');
+        cluster.run(5_000);
+        assert!(!cluster.process('A').node.lineage().losses().is_empty(), "A notices the rollback: {lost}");
+        let are_active = Vec::from_iter(standings(&mut cluster, "ABC").iter().map(|it| *it == Standing::Active));
+        assert_eq!(are_active, [lost == 0, true, true]);
+    }
+}
+
+#[test]
 fn first_write_after_a_rollback_survives_the_crash_of_its_leader() {
     let mut cluster = lose_writes(9, 0);
     while cluster.leader().is_none() {

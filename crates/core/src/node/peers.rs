@@ -51,6 +51,12 @@ impl Node {
         self.members().any(|(member, _)| member.node == node)
     }
 
+    /// Returns true if all groups that this node shares with `node` have history marks.
+    fn has_marks_with(&self, node: NodeId) -> bool {
+        let mut shared = self.replicas.values().filter(|replica| replica.state.member_name(node).is_some());
+        shared.all(|replica| replica.state.stamp().is_some())
+    }
+
     fn has_moved(&self) -> bool {
         self.lineage().address != self.bootstrap.origin.address
     }
@@ -121,7 +127,8 @@ impl Node {
     /// Compares each node's history with the other node's record of it.
     fn check_histories(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
         let (own, from) = (self.hello(Some(hello.from)), hello.from);
-        let (on_peer, on_self) = (Verdict::of(&own, hello), Verdict::of(hello, &own));
+        let has_marks = self.has_marks_with(from);
+        let (on_peer, on_self) = (Verdict::of(&own, hello, has_marks), Verdict::of(hello, &own, has_marks));
         let has_peer_moved = self.lineage().sighting(from).is_none_or(|known| known.address != hello.address);
         // An original can be accused only of lacking a boot of its copy, at the copy's address. Such an accusation
         // comes from a copy of the cluster if the accuser contradicts this node's record too, or if only the accuser
@@ -148,6 +155,9 @@ impl Node {
         let has_served = hello.account.as_ref().is_some_and(|account| account.served == hello.boot);
         if on_peer != Verdict::Consistent && (on_peer != Verdict::RolledBack || has_served) {
             self.witness.lineage.record_loss(from, self.now.wall);
+        }
+        if on_self == Verdict::Overtaken {
+            self.witness.lineage.record_loss(self.record.node, self.now.wall);
         }
         if let Standing::Held { hold } = hello.standing() {
             if let Hold::LateWitness { node } = hold {
@@ -213,7 +223,8 @@ impl Node {
     /// Handles the rejection of this node as fenced. `sender` is the rejecting node's handshake, if it sent one. A
     /// recovery in a copy of the cluster does not fence the original.
     pub fn on_rejected_as_fenced(&mut self, sender: Option<&Hello>, effects: &mut Effects) {
-        let is_copy = sender.is_some_and(|sender| !Verdict::of(&self.hello(Some(sender.from)), sender).admits());
+        let verdict = |sender: &Hello| Verdict::of(&self.hello(Some(sender.from)), sender, false);
+        let is_copy = sender.is_some_and(|sender| !verdict(sender).admits());
         if !is_copy && !self.record.given_up {
             self.abandon_id(effects);
         }

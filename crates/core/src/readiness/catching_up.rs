@@ -72,7 +72,11 @@ impl CatchUpTracker {
         let is_late = now.since(*self.started_at.get_or_insert(now)) >= LEADER_TIMEOUT;
         let mut left = BTreeMap::new();
         for status in replicas.iter().filter(|status| status.membership != Membership::Former) {
-            let Some(known) = self.pending.get(&status.replica.group) else { continue };
+            let Some(known) = self.pending.get(&status.replica.group) else {
+                // A newer group may have absorbed all those of the start that have a leader.
+                self.first_leader_at = self.first_leader_at.or(status.leader.map(|_| now));
+                continue;
+            };
             if is_late && status.membership == Membership::Invited && known.is_none() {
                 continue;
             }

@@ -151,16 +151,15 @@ fn late_witness_keeps_the_lost_write_and_doctor_reports_it() {
     cluster.nodes[1..].iter_mut().for_each(Member::start);
     assert_eq!(value(&cluster.nodes[1], "balance"), "old");
 
-    // A witness that finds a leader before it meets the restored node would have that node held instead.
+    // Only the restored node can tell the witness which disk was rolled back.
     cluster.nodes[1].process_ref().pause();
     cluster.nodes[0].start();
-    wait_for_problem(&cluster.nodes[0], "may hold writes that the cluster lost");
+    wait_for_problem(&cluster.nodes[0], "lost when");
     cluster.nodes[1].process_ref().resume();
     wait_for_doctor(&operator, "acknowledged writes may have been lost");
     assert_eq!(value(&cluster.nodes[0], "balance?consistency=any"), "acknowledged");
-    // This node learns of the loss only from the witness's next handshake.
     wait::until_true("a working node exports the finding", || {
-        http::metric(cluster.nodes[1].http, r#"scatter_disk_findings{kind="possibly_lost_writes"}"#) == Some(1)
+        http::metric(cluster.nodes[2].http, r#"scatter_disk_findings{kind="possibly_lost_writes"}"#) == Some(1)
     });
     put_with_retries(cluster.nodes[1].http, "balance", b"new");
 }
