@@ -171,7 +171,10 @@ macro_rules! codec_struct {
         }
         impl $crate::codec::Decode for $type {
             fn decode(from: &mut ::bytes::Bytes) -> Result<Self, $crate::codec::DecodeError> {
-                let mut value = Self { $($field: $crate::codec::Decode::decode(from)?,)* $($later: Default::default(),)* };
+                let mut value = Self {
+                    $($field: $crate::codec::Decode::decode(from)?,)*
+                    $($later: Default::default(),)*
+                };
                 if value.$gate >= $level {
                     $(value.$later = $crate::codec::Decode::decode(from)?;)*
                 }

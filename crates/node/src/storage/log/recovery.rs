@@ -247,7 +247,7 @@ fn replay_all(
         apply_record(&mut state, &bytes, head.header.id, record, State::apply)
     })?;
     check_end(&bytes, &head.header, &end, proven)?;
-    // The mark can lag, so an unreadable record at the end may have been acknowledged. It must not pass as a torn write.
+    // The mark can lag, so an unreadable record at the end may have been acknowledged. It must not pass as torn.
     let may_continue = looks_like_record(&bytes, end.offset, head.header.tag())
         || (end.offset..end.offset + RECORD_HEADER_BYTES).any(|offset| head.bad.contains(offset));
     if head.bad.count() > 0 && may_continue {
