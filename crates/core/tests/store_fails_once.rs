@@ -153,9 +153,11 @@ struct Outputs {
 fn comparable(mut input: Input) -> Option<String> {
     match &mut input {
         Input::Applied { .. } | Input::Stalled { .. } => return None,
-        // Ignore `next_expiry`, which may differ between the nodes. It is only a lower bound, and becomes more exact
-        // when the state machine is reloaded after a failure.
-        Input::ChildCreated { report, .. } | Input::Installed { report, .. } => report.next_expiry = None,
+        // Ignore the deadlines, which may differ between the nodes. They are only a lower bound, which becomes more
+        // exact when the state machine is reloaded after a failure.
+        Input::ChildCreated { report, .. } | Input::Installed { report, .. } => {
+            (report.next_expiry, report.has_deadlines) = (None, false)
+        }
         _ => {}
     }
     Some(format!("{input:?}"))

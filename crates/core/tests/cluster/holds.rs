@@ -259,13 +259,15 @@ fn budget_counts_the_real_pause_instead_of_its_limit() {
 #[test]
 fn new_leader_is_not_paused_and_pins_only_unchanged_data() {
     let changes: [fn(&mut Cluster); 2] = [|it| it.crash('A'), |it| _ = it.transfer_leader('A', 'B')];
-    for change in changes {
-        let mut cluster = cluster();
+    let levels = [FeatureLevel::GROWTH, Config::default().feature_level];
+    for (change, level) in changes.into_iter().flat_map(|change| levels.map(|level| (change, level))) {
+        let mut cluster = cluster_with(|config| config.feature_level = level);
         let [first, second] = [1, 2].map(|request| cluster.hold(id(request), 2_000));
         change(&mut cluster);
         cluster.run(1_000);
         assert!(matches!(cluster.leader(), Some('B' | 'C')));
-        assert!(cluster.pin(id(1), first));
+        // A history mark raises the revision, so the cut starts again.
+        assert_eq!(cluster.pin(id(1), first), level < FeatureLevel::HISTORY);
         assert_eq!(cluster.write_delay(), 0);
         assert!(!cluster.pin(id(2), second));
     }

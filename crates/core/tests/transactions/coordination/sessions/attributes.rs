@@ -151,10 +151,11 @@ fn extended_put_needs_a_valid_permit() {
 }
 
 #[test]
-fn cut_has_only_the_kept_keys_of_a_session() {
+fn cut_has_the_keys_that_outlive_their_session() {
     let (mut ring, session) = setup(Limits::default());
     let created = ring.run(held(&[0, 1], session, OnEnd::Keep)).unwrap().version;
-    ring.run(held(&[2, 7], session, EXPIRE)).unwrap();
+    let bound = ring.run(held(&[2, 7], session, EXPIRE)).unwrap().version;
+    ring.run(held(&[5], session, OnEnd::Delete)).unwrap();
     // These writes remain intents in the first group.
     for transaction in [retained(&[1, 2, 7]), held(&[3, 8], session, OnEnd::Keep), held(&[4, 9], session, EXPIRE)] {
         run(&mut ring, transaction, None, None).unwrap();
@@ -164,9 +165,20 @@ fn cut_has_only_the_kept_keys_of_a_session() {
     let pages = ring.pages(&cut, PageLimits::default());
     let rows = pages.iter().flat_map(|page| page.rows.with_attributes());
     let found = Vec::from_iter(rows.map(|(row, it)| (Key::new(row.key.to_vec()).unwrap(), row.value.unwrap(), it)));
-    let expected =
-        [(0, "held", None, "m"), (1, "updated", created, "n"), (3, "held", None, "m"), (8, "held", None, "m")]
-            .map(|(at, value, created, meta)| (key(at), value.as_bytes(), Attributes::new(created, meta.into(), None)));
+    let kept = |created, meta: &'static str| Attributes::new(created, meta.into(), None);
+    let expiring =
+        |created, meta: &'static str| Attributes::new(created, meta.into(), Some(session)).with_on_end(Some(EXPIRE));
+    let expected = [
+        (0, "held", kept(None, "m")),
+        (1, "updated", kept(created, "n")),
+        (2, "updated", expiring(bound, "n")),
+        (3, "held", kept(None, "m")),
+        (4, "held", expiring(None, "m")),
+        (7, "updated", expiring(bound, "n")),
+        (8, "held", kept(None, "m")),
+        (9, "held", expiring(None, "m")),
+    ];
+    let expected = expected.map(|(at, value, attributes)| (key(at), value.as_bytes(), attributes));
     assert_eq!(found, expected);
 }
 
