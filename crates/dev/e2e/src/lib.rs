@@ -10,7 +10,6 @@ pub mod cuts;
 pub mod secure;
 pub mod sessions;
 pub mod small_disk;
-mod stopwatch;
 pub mod volume;
 pub mod watches;
 pub mod workload;

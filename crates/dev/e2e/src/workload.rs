@@ -1,12 +1,12 @@
 //! Clients that read and write while a test injects faults, and a linearizability check of their history.
 
 use crate::http::{PendingReply, Reply, Request, RequestError};
-use crate::stopwatch::Stopwatch;
 use crate::wait;
 use scatter_sim::history::{
     Change, End, Guard, KeyIndex, Operation, Request as HistoryRequest, Response, Time, ValueId,
 };
 use scatter_sim::linearizability;
+use scatter_testbed::stopwatch::Stopwatch;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

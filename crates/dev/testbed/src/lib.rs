@@ -25,6 +25,7 @@ pub mod quota;
 pub mod ring;
 pub mod sites;
 pub mod social;
+pub mod stopwatch;
 pub mod wait;
 
 /// Runs a command that must succeed. An error includes the command and its standard error.

@@ -7,17 +7,21 @@ use std::time::{Duration, Instant};
 /// It shows about the real time on a quiet host, and less on a busy one. It shows zero if the kernel does not report
 /// those waits.
 #[derive(Debug)]
-pub(crate) struct Stopwatch {
+pub struct Stopwatch {
     stalled: Option<Duration>,
     started: Instant,
 }
 
 impl Stopwatch {
-    pub(crate) fn start() -> Self {
+    /// Starts measuring.
+    #[must_use]
+    pub fn start() -> Self {
         Self { stalled: stalled(), started: Instant::now() }
     }
 
-    pub(crate) fn elapsed(&self) -> Duration {
+    /// Returns the time since the start, without the stalls.
+    #[must_use]
+    pub fn elapsed(&self) -> Duration {
         let elapsed = self.started.elapsed();
         let stalled = self.stalled.zip(stalled()).map(|(before, now)| now.saturating_sub(before));
         stalled.map_or(Duration::ZERO, |stalled| elapsed.saturating_sub(stalled))
