@@ -28,7 +28,7 @@ use tokio::sync::OwnedMutexGuard;
 /// The interval at which a waiting put checks its quotas again.
 const WAITING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a transaction stands for. This decides whether a prefix at its quota admits it.
+/// The purpose of a transaction. It decides whether a prefix at its quota admits it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
     /// A single put or add, which is refused.

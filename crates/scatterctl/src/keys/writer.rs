@@ -130,7 +130,7 @@ struct OperationResult {
     deleted: Option<bool>,
 }
 
-/// What a put does if its key exists.
+/// The behaviour of a put whose key exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Existing {
     Replace,

@@ -25,7 +25,7 @@ pub(super) struct Checked {
 
 pub(super) struct Obstacle {
     pub(super) text: String,
-    /// What the user can do instead of `--partial`.
+    /// The remedy other than `--partial`.
     pub(super) remedy: Option<&'static str>,
 }
 
