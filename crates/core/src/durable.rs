@@ -7,6 +7,7 @@
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::entry::Entry;
 use crate::group::Configuration;
+use crate::lineage::VoteRecord;
 use crate::node::StateMachines;
 use crate::time::LogTime;
 use crate::types::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version};
@@ -166,6 +167,11 @@ pub enum Write {
         /// removed replicas.
         configuration: Option<Configuration>,
     },
+    /// Adds records to the node's [`crate::lineage::Ledger`]. Needs [`crate::types::FeatureLevel::HISTORY`].
+    Votes {
+        /// The new records.
+        records: Vec<VoteRecord>,
+    },
 }
 
 impl Write {
@@ -179,6 +185,7 @@ impl Write {
             Self::HardState { .. } => false,
             Self::Node { .. }
             | Self::Peer { .. }
+            | Self::Votes { .. }
             | Self::Create { .. }
             | Self::Truncate { .. }
             | Self::Tombstone { .. } => true,
@@ -190,6 +197,7 @@ impl Write {
     pub fn weight(&self) -> usize {
         match self {
             Self::Accept { entries, .. } => entries.iter().map(Entry::weight).sum(),
+            Self::Votes { records } => records.len() * 64,
             Self::Node { .. }
             | Self::Peer { .. }
             | Self::Create { .. }
@@ -208,6 +216,7 @@ codec_enum!(Write {
     5 => Accept { group, ballot, first, entries },
     6 => Truncate { group, through },
     7 => Tombstone { replica, removed_by, merged, configuration },
+    8 => Votes { records },
 });
 
 /// The destination of a merged group.
@@ -378,6 +387,8 @@ pub struct Recovered {
     pub replicas: Vec<RecoveredReplica>,
     /// The tombstones of deleted replicas.
     pub tombstones: Vec<Tombstone>,
+    /// The records of the ledger, ordered by node.
+    pub votes: Vec<VoteRecord>,
 }
 
 impl Recovered {

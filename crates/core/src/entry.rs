@@ -82,6 +82,11 @@ impl EntryKind {
         self.changes_members() || self.moves_positions()
     }
 
+    /// Returns true if a vote for the entry counts in the [`crate::lineage::Ledger`], because other groups act on it.
+    pub(crate) const fn is_in_ledger(self) -> bool {
+        self.is_structural() || matches!(self, Self::TransferBegin)
+    }
+
     /// Returns true if only the state machine reads a decided entry of this kind, so that it may wait on disk.
     pub(crate) const fn is_evictable(self) -> bool {
         matches!(self, Self::Noop | Self::Commands | Self::Expire)

@@ -5,10 +5,13 @@
 //! lacks is a *witness* of a rollback. Both nodes compute the [`Verdict`] from the same two handshakes.
 //! `docs/internals/node-identity.md` explains the rules.
 
+mod ledger;
 mod stored;
 
+pub use ledger::{Ledger, LedgerChanges, VoteRecord};
 pub use stored::{Lineage, Loss, Sighting};
 
+use crate::codec::Trailing;
 use crate::durable::PeerRecord;
 use crate::message::Hello;
 use crate::planted::{Bug, OrBug};
@@ -35,9 +38,34 @@ pub enum Hold {
         /// The group.
         group: GroupId,
     },
+    /// As `RolledBack`, but the node has lost a vote for a structural entry. It resumes only at an operator's request.
+    LostVote {
+        /// The peer that knows the vote.
+        witness: NodeId,
+    },
+    /// This node has worked with a rolled-back node, while others serve with a structural entry which that node lost.
+    Overruled {
+        /// The rolled-back node.
+        node: NodeId,
+    },
 }
 
-codec_enum!(Hold { 1 => RolledBack { witness }, 2 => Copy, 3 => LateWitness { node }, 4 => Diverged { group } });
+codec_enum!(Hold {
+    1 => RolledBack { witness },
+    2 => Copy,
+    3 => LateWitness { node },
+    4 => Diverged { group },
+    5 => LostVote { witness },
+    6 => Overruled { node },
+});
+
+impl Hold {
+    /// Returns true if the node may have writes that no other node has, so that only an operator can end the hold.
+    #[must_use]
+    pub const fn is_final(self) -> bool {
+        matches!(self, Self::LateWitness { .. } | Self::Diverged { .. } | Self::Overruled { .. })
+    }
+}
 
 /// Whether a node exchanges messages with its peers. In any other standing, it exchanges only handshakes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,9 +136,11 @@ pub struct Account {
     pub seen: Option<Seen>,
     /// The sender's [former addresses](Lineage::former_addresses), as far as they fit.
     pub former: Vec<String>,
+    /// The records that the sender's [`Ledger`] has of the sender and the recipient.
+    pub votes: Trailing<Vec<VoteRecord>>,
 }
 
-codec_struct!(Account { standing, progress, starts, served, restored_in, has_leaders, has_moved, seen, former });
+codec_struct!(Account { standing, progress, starts, served, restored_in, has_leaders, has_moved, seen, former, votes });
 
 /// The result of comparing a node's history with a witness's record of that node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -179,6 +209,10 @@ impl Hello {
     #[must_use]
     pub fn seen(&self) -> Option<&Seen> {
         self.account.as_ref()?.seen.as_ref()
+    }
+
+    pub(crate) fn votes(&self) -> &[VoteRecord] {
+        self.account.as_ref().map_or(&[], |account| &account.votes.0)
     }
 
     /// Returns the sender's standing.

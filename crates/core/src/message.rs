@@ -11,7 +11,7 @@ use crate::entry::{DiskSpace, Entry};
 use crate::group::Configuration;
 use crate::heartbeats::HeartbeatGroup;
 use crate::history::Stamp;
-use crate::lineage::{Account, Progress};
+use crate::lineage::{Account, LedgerChanges, Progress};
 use crate::ops::messages::GroupEnvelope;
 use crate::time::Instant;
 use crate::types::{Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, NodeId, ReplicaName, Slot};
@@ -443,6 +443,11 @@ pub enum PeerMessage {
         /// The payload, in the gossip crate's format.
         datagram: Bytes,
     },
+    /// The changes of the sender's ledger, which the I/O layer passes to [`crate::Node::admit_ledger`].
+    Ledger {
+        /// The changes since the last such message of the connection.
+        changes: LedgerChanges,
+    },
 }
 
 codec_enum!(PeerMessage {
@@ -458,6 +463,7 @@ codec_enum!(PeerMessage {
     10 => NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request },
     11 => HeartbeatSetDropped { generation },
     12 => Progress { progress },
+    13 => Ledger { changes },
 });
 
 impl PeerMessage {

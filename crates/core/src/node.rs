@@ -11,11 +11,13 @@ mod peers;
 mod standing;
 mod start;
 mod status;
+mod votes;
 
 pub use crate::paxos::catch_up::Shortage;
 pub use crate::paxos::rebuild::RebuildStatus;
 pub use standing::Conflict;
 pub use status::ReplicaStatus;
+pub(crate) use votes::Deed;
 
 use crate::bootstrap::{Bootstrap, BootstrapConfig};
 use crate::config::Config;
@@ -40,6 +42,7 @@ use crate::types::{ClusterId, FeatureLevel, GroupId, NodeId, ReplicaName, Reques
 use index::{Groups, Index, groups_up_to};
 use standing::Witness;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use votes::Votes;
 
 /// The reason why a node cannot start from its data directory.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -135,6 +138,7 @@ pub struct Node {
     pub(crate) nonce: u64,
     peers: BTreeMap<NodeId, PeerRecord>,
     witness: Witness,
+    votes: Votes,
     /// Replicas are boxed, because each is moved out of the map while it handles an input.
     pub(crate) replicas: BTreeMap<GroupId, Box<Replica>>,
     known_splits: KnownSplits,
@@ -468,6 +472,8 @@ impl Node {
         for outgoing in &mut effects.messages {
             outgoing.address.take_if(|address| lineage.is_former(address));
         }
+        self.write_deed(effects);
+        self.votes.order_store_after_log(effects);
         self.note_caught_up();
         if !effects.writes.is_empty() && effects.write.is_none() {
             let leases = effects.writes.iter().filter_map(|write| match write {
@@ -541,6 +547,7 @@ impl Node {
             degraded: &self.degraded,
             network: &mut self.network,
             restored: &self.witness.restored,
+            deed: &mut self.votes.deed,
             peers: &self.peers,
             local_replicas: &self.replicas,
             known_splits: &mut self.known_splits,

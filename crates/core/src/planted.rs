@@ -196,6 +196,20 @@ bugs! {
     RestoredPromiseCounts => "restored-promise-counts",
     /// A witness that returns after the rolled-back node has served joins the cluster's new history.
     LateWitnessJoins => "late-witness-joins",
+    /// A node handles the messages of a peer whose ledger conflicts with its own.
+    VotesNotCompared => "votes-not-compared",
+    /// A ledger takes from each peer only that peer's own record.
+    HearsayIgnored => "hearsay-ignored",
+    /// A node makes a promise without declaring its blank.
+    PromiseWithoutBlank => "promise-without-blank",
+    /// A node tells its peers of a structural vote that a crash can still undo.
+    VoteToldBeforeSync => "vote-told-before-sync",
+    /// A restarted node knows only its own structural votes.
+    RestartForgetsVotes => "restart-forgets-votes",
+    /// The store gets a structural entry before the log has the votes that have decided it.
+    StoreOvertakesVotes => "store-overtakes-votes",
+    /// A witness without a quorum stops the nodes of the new history.
+    IdleWitnessOverrules => "idle-witness-overrules",
     /// A replica handles messages from a replica whose marks contradict its own.
     StampIgnored => "stamp-ignored",
     /// A leader proposes writes before its mark is decided.

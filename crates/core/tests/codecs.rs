@@ -338,6 +338,7 @@ fn hello() -> impl Strategy<Value = Hello> {
                 has_moved: true,
                 seen: None,
                 former: vec![format!("host-{boot}:7000")],
+                votes: Default::default(),
             }),
             earlier,
         },

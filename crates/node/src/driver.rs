@@ -30,6 +30,7 @@ mod standing;
 mod status_view;
 mod withdrawal;
 
+pub use peers::Evidence;
 pub use standing::DiskFinding;
 
 use crate::apply::ApplyHandle;
@@ -51,7 +52,7 @@ use longest_iteration::LongestIteration;
 use reads::PendingReads;
 use scatter_core::durable::Write;
 use scatter_core::entry::DiskSpace;
-use scatter_core::lineage::{Progress, Standing};
+use scatter_core::lineage::Standing;
 use scatter_core::readiness::{CatchUpTracker, StallTracker};
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId, RequestId, WriteId};
@@ -167,8 +168,7 @@ pub struct Driver {
     lineage_file: LineageFile,
     /// The core's standing when the evidence was last reviewed.
     standing: Standing,
-    /// The core's progress, for the transport.
-    progress: Rc<Cell<Progress>>,
+    evidence: Rc<RefCell<Evidence>>,
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
     /// True if a leader has changed since `view_published_at`.
@@ -233,7 +233,7 @@ impl Driver {
         let mut driver = Self {
             was_bound: parts.node.record().binding.is_some(),
             standing: Standing::Starting,
-            progress: Rc::new(Cell::new(parts.node.progress())),
+            evidence: Rc::new(RefCell::new(Evidence::of(&parts.node))),
             lineage_file: parts.lineage_file,
             seed_nodes: BTreeMap::new(),
             next_seed_dial: Instant(0),

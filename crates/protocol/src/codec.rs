@@ -300,6 +300,24 @@ impl<T: Decode> Decode for Option<T> {
     }
 }
 
+/// A last field that an older format lacks. Its default value takes no bytes, so older programs can still read that.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Trailing<T>(pub T);
+
+impl<T: Encode + Default + PartialEq> Encode for Trailing<T> {
+    fn encode(&self, out: &mut BytesMut) {
+        if self.0 != T::default() {
+            self.0.encode(out);
+        }
+    }
+}
+
+impl<T: Decode + Default> Decode for Trailing<T> {
+    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        if from.is_empty() { Ok(Self::default()) } else { T::decode(from).map(Self) }
+    }
+}
+
 impl<T: Encode> Encode for Vec<T> {
     fn encode(&self, out: &mut BytesMut) {
         out.put_u32_le(length32(self.len()));

@@ -9,7 +9,7 @@ use crate::store::{HostBatch, HostStore};
 use bytes::Bytes;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Recovered, RecoveredReplica, Tombstone, Write};
 use scatter_core::entry::Entry;
-use scatter_core::lineage::{Lineage, Standing};
+use scatter_core::lineage::{Ledger, Lineage, Standing};
 use scatter_core::policy::AbsenceRecords;
 use scatter_core::store::{Batch, Read, Store, Visit};
 use scatter_core::types::{Ballot, GroupId, NodeId, ReplicaName, Slot, WriteId};
@@ -39,6 +39,8 @@ pub struct Log {
     pub node: Option<NodeRecord>,
     /// The records of other nodes.
     pub peers: BTreeMap<NodeId, PeerRecord>,
+    /// The structural votes of all nodes.
+    pub ledger: Ledger,
     /// Live replicas.
     pub replicas: BTreeMap<GroupId, ReplicaLog>,
     /// The tombstones of deleted replicas.
@@ -53,6 +55,7 @@ impl Log {
             Write::Peer { record } => {
                 self.peers.insert(record.node, *record);
             }
+            Write::Votes { records } => records.iter().for_each(|it| self.ledger.insert(it.clone(), None)),
             Write::Create { replica, after, inviter } => {
                 let log = ReplicaLog {
                     replica: *replica,
@@ -96,6 +99,7 @@ impl Log {
     pub fn recovered(&self) -> Recovered {
         Recovered {
             node: self.node.clone(),
+            votes: self.ledger.records().cloned().collect(),
             peers: self.peers.values().copied().collect(),
             replicas: self
                 .replicas

@@ -1,12 +1,12 @@
 //! The handshakes of nodes that are starting or held, and the storage of their evidence about rollbacks.
 
 use crate::history::Time;
-use crate::invariants::CheckResult;
+use crate::invariants::{CheckResult, InvariantViolation};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::effects::Effects;
 use scatter_core::input::Input;
-use scatter_core::lineage::Standing;
+use scatter_core::lineage::{Ledger, Standing};
 use scatter_core::message::{Hello, HelloError};
 use scatter_core::types::NodeId;
 
@@ -49,6 +49,32 @@ impl World {
             (_, Some(reply)) => return process.node.check_hello(now, reply, effects).and(verdict).is_ok(),
         }
         false
+    }
+
+    /// Passes a host the changes of the ledger that a peer's process has sent with a message. Returns true if the
+    /// message may follow.
+    ///
+    /// # Errors
+    /// Returns the first invariant violation.
+    pub(crate) fn admit_ledger(
+        &mut self,
+        host: usize,
+        sender: (NodeId, u64),
+        ledger: &Ledger,
+    ) -> Result<bool, InvariantViolation> {
+        let now = self.hosts[host].clock.now(self.now);
+        let Some(process) = &mut self.hosts[host].process else { return Ok(false) };
+        let version = process.ledger_versions.entry(sender).or_default();
+        let Some(changes) = ledger.changes_since(*version) else { return Ok(true) };
+        let mut effects = Effects::default();
+        let is_admitted = process.node.admit_ledger(now, sender.0, changes, &mut effects);
+        if is_admitted {
+            *version = ledger.version();
+        }
+        if !effects.is_empty() || !is_admitted {
+            self.flush_and_execute(host, effects)?;
+        }
+        Ok(is_admitted)
     }
 
     /// Returns a host's handshake for `to`, if the host may send one.

@@ -318,6 +318,8 @@ pub struct Process {
     pub snapshot_requests: SnapshotRequests,
     /// For each group, this node's latest ballot as leader and the slots most recently proposed in it.
     pub proposed: BTreeMap<GroupId, (Ballot, BTreeSet<Slot>)>,
+    /// The version of the ledger that this process has admitted from each process of a peer.
+    pub ledger_versions: BTreeMap<(NodeId, u64), u64>,
     /// The outgoing connections, by peer.
     pub connections: BTreeMap<NodeId, Connection>,
     /// The last known address of each peer.

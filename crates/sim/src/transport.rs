@@ -16,12 +16,13 @@ use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::effects::{Effects, Outgoing};
 use scatter_core::input::Input;
-use scatter_core::lineage::{Progress, Seen};
+use scatter_core::lineage::{Ledger, Progress, Seen};
 use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::network::{Channel, RoundTrips};
 use scatter_core::ring::Position;
 use scatter_core::types::{ClusterId, NodeId};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of messages queued during a handshake.
@@ -77,6 +78,8 @@ pub enum Packet {
         channel: Channel,
         /// The sender's progress.
         progress: Progress,
+        /// The sender's ledger. A real connection sends only its changes, because it keeps the order of its messages.
+        ledger: Arc<Ledger>,
     },
     /// A request for the identity of the node at an address.
     Identify {
@@ -217,7 +220,8 @@ impl World {
         let (from, progress) = (process.node.id(), process.node.progress());
         match process.connections.get_mut(&to) {
             Some(Connection::Up { host: other, epoch: to_epoch }) if *other == target => {
-                let packet = Packet::Peer { from, from_epoch: epoch, to_epoch: *to_epoch, message, channel, progress };
+                let (to_epoch, ledger) = (*to_epoch, process.node.ledger().clone());
+                let packet = Packet::Peer { from, from_epoch: epoch, to_epoch, message, channel, progress, ledger };
                 return self.send(host, target, packet, true);
             }
             Some(Connection::Dialling { since, waiting }) => {
@@ -307,10 +311,10 @@ impl World {
             Packet::Rejection { error, wanted, hello, to_epoch } => {
                 self.on_rejection(to, error, wanted, hello, to_epoch)
             }
-            Packet::Peer { from: node, to_epoch, ref message, progress, .. } => {
+            Packet::Peer { from: node, from_epoch, to_epoch, ref message, progress, ref ledger, .. } => {
                 let process = self.hosts[to].process.as_ref();
                 let fenced = process.is_some_and(|process| process.node.is_fenced(node));
-                if self.hosts[to].epoch != to_epoch || fenced {
+                if self.hosts[to].epoch != to_epoch || fenced || !self.admit_ledger(to, (node, from_epoch), ledger)? {
                     self.disconnected(from, to, &packet);
                     return Ok(());
                 }
@@ -450,13 +454,14 @@ impl World {
             return Ok(());
         }
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
-        let (own, progress) = (process.node.id(), process.node.progress());
+        let (own, progress, ledger) = (process.node.id(), process.node.progress(), process.node.ledger().clone());
         let waiting = match process.connections.insert(wanted, Connection::Up { host: from, epoch }) {
             Some(Connection::Dialling { waiting, .. }) => waiting,
             Some(Connection::Up { .. }) | None => VecDeque::new(),
         };
         for (channel, message) in waiting {
-            let packet = Packet::Peer { from: own, from_epoch: to_epoch, to_epoch: epoch, message, channel, progress };
+            let (from_epoch, ledger) = (to_epoch, ledger.clone());
+            let packet = Packet::Peer { from: own, from_epoch, to_epoch: epoch, message, channel, progress, ledger };
             self.send(to, from, packet, true);
         }
         Ok(())

@@ -4,6 +4,7 @@
 //! memory or be missing altogether. A rollback can then go unnoticed, but no intact node is ever accused of one.
 
 use super::Hold;
+use crate::codec::Trailing;
 use crate::codec_struct;
 use crate::durable::MAX_NONCES;
 use crate::planted::{Bug, OrBug};
@@ -70,9 +71,23 @@ pub struct Lineage {
     pub(crate) restored_in: u64,
     pub(crate) sightings: Vec<Sighting>,
     pub(crate) losses: Vec<Loss>,
+    /// True if an operator has revived this restored node. It may then serve although it has lost structural votes.
+    pub(crate) is_revived: Trailing<bool>,
 }
 
-codec_struct!(Lineage { starts, served, address, seeds, former, hold, is_restored, restored_in, sightings, losses });
+codec_struct!(Lineage {
+    starts,
+    served,
+    address,
+    seeds,
+    former,
+    hold,
+    is_restored,
+    restored_in,
+    sightings,
+    losses,
+    is_revived
+});
 
 impl Lineage {
     /// Returns the addresses that the node knew before it was relocated, in ascending order. The node uses none of them
@@ -96,6 +111,11 @@ impl Lineage {
 
     /// Ends any hold, at an operator's request. The node continues as a restored node.
     pub fn revive(&mut self) {
+        self.resume();
+        self.is_revived.0 = true;
+    }
+
+    pub(crate) fn resume(&mut self) {
         (self.hold, self.is_restored) = (None, true);
     }
 
@@ -185,7 +205,7 @@ impl Lineage {
     }
 }
 
-fn push_bounded<T>(list: &mut Vec<T>, item: T, limit: usize) {
+pub(super) fn push_bounded<T>(list: &mut Vec<T>, item: T, limit: usize) {
     list.drain(..(list.len() + 1).saturating_sub(limit));
     list.push(item);
 }

@@ -18,7 +18,7 @@ impl Node {
             PeerMessage::Bound { binding } => self.on_bound(from, &binding, effects),
             PeerMessage::Group { envelope } => self.on_group_envelope(now, from, envelope, effects),
             PeerMessage::Gone { to, merger } if to.node == self.record.node => self.on_gone(now, to, merger, effects),
-            PeerMessage::Gone { .. } | PeerMessage::Gossip { .. } => {}
+            PeerMessage::Gone { .. } | PeerMessage::Gossip { .. } | PeerMessage::Ledger { .. } => {}
             PeerMessage::Progress { progress } => self.note_progress(from, progress),
             PeerMessage::HeartbeatSet { proposal, groups } => {
                 self.on_heartbeat_set(now, from, proposal, groups, effects)

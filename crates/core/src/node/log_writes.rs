@@ -15,6 +15,7 @@ impl Node {
             self.outstanding.pop_front();
         }
         self.reset_reserve();
+        self.votes.on_synced(write);
         while let Some((first, what)) = self.after_sync.front().copied() {
             if first > write {
                 break;

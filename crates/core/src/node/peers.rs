@@ -2,6 +2,7 @@
 
 use super::Node;
 use super::standing::{Answer, Conflict};
+use crate::codec::Trailing;
 use crate::durable::{MAX_NONCES, NodeRecord, PeerRecord, Write};
 use crate::effects::Effects;
 use crate::input::ApplyReport;
@@ -28,6 +29,7 @@ impl Node {
             has_moved: self.has_moved(),
             seen: to.and_then(|to| self.seen(to)),
             former: lineage.shared_former(),
+            votes: Trailing(self.votes.introduction(to)),
         };
         let earlier = nonces.iter().skip(1).copied().collect();
         Hello { cluster, from: node, to, boot, nonce: self.nonce, earlier, address, account: Some(account) }
@@ -128,7 +130,13 @@ impl Node {
     fn check_histories(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
         let (own, from) = (self.hello(Some(hello.from)), hello.from);
         let has_marks = self.has_marks_with(from);
-        let (on_peer, on_self) = (Verdict::of(&own, hello, has_marks), Verdict::of(hello, &own, has_marks));
+        // If the ledgers conflict, the first message settles which side stops.
+        let has_conflict = self.votes.conflict_with(hello.votes());
+        let verdict = |witness, node| match Verdict::of(witness, node, has_marks) {
+            Verdict::RolledBack | Verdict::LateWitness if has_conflict => Verdict::Overtaken,
+            verdict => verdict,
+        };
+        let (on_peer, on_self) = (verdict(&own, hello), verdict(hello, &own));
         let has_peer_moved = self.lineage().sighting(from).is_none_or(|known| known.address != hello.address);
         // An original can be accused only of lacking a boot of its copy, at the copy's address. Such an accusation
         // comes from a copy of the cluster if the accuser contradicts this node's record too, or if only the accuser
@@ -146,6 +154,7 @@ impl Node {
             self.witness.note_conflict(conflict, self.now.instant);
             return Err(HelloError::Forked);
         }
+        self.hold_if_forgetful(from, hello.votes(), effects);
         if on_self == Verdict::RolledBack {
             self.hold(Hold::RolledBack { witness: from }, effects);
         }
@@ -160,7 +169,7 @@ impl Node {
             self.witness.lineage.record_loss(self.record.node, self.now.wall);
         }
         if let Standing::Held { hold } = hello.standing() {
-            if let Hold::LateWitness { node } = hold {
+            if let Hold::LateWitness { node } | Hold::Overruled { node } = hold {
                 self.witness.lineage.record_loss(node, self.now.wall);
             }
             conflict.hold = Some(hold);

@@ -251,6 +251,7 @@ impl Node {
         match self.witness.lineage.hold {
             None => {}
             Some(Hold::RolledBack { .. }) if !matches!(hold, Hold::RolledBack { .. }) => {}
+            Some(Hold::LostVote { .. }) if hold == Hold::Copy || hold.is_final() => {}
             Some(_) => return,
         }
         self.witness.lineage.hold = Some(hold);
@@ -262,7 +263,7 @@ impl Node {
 
     /// Ends the hold of a rolled-back or copied node, if the recent answers of its peers allow that.
     pub(super) fn review_hold(&mut self, effects: &mut Effects) {
-        let Some(hold @ (Hold::RolledBack { .. } | Hold::Copy)) = self.witness.lineage.hold else { return };
+        let Some(hold) = self.witness.lineage.hold.filter(|hold| !hold.is_final()) else { return };
         let (own, answers) = (self.record.node, &self.witness.answers);
         let groups = || self.memberships().filter_map(|replica| replica.state.configuration.as_ref());
         let has_majority = |group: &Configuration, counts: fn(&Answer) -> bool| {
@@ -277,9 +278,10 @@ impl Node {
         let is_present = |node: NodeId| node == own || answers.contains_key(&node);
         let are_present = needy.iter().all(|group| group.voters().all(|voter| is_present(voter.node)));
         // Copies can hold each other before their originals have answered.
-        let may_resume = hold != Hold::Copy && self.witness.is_hold_stored && self.witness.awaited.is_none();
+        let may_resume =
+            matches!(hold, Hold::RolledBack { .. }) && self.witness.is_hold_stored && self.witness.awaited.is_none();
         if may_resume && !needy.is_empty() && are_present && !answers.values().any(|answer| answer.objects) {
-            self.witness.lineage.revive();
+            self.witness.lineage.resume();
             self.witness.restored.insert(own);
             self.witness.resumed_at = self.now.instant;
             self.witness.lineage.record_loss(own, self.now.wall);
@@ -309,6 +311,7 @@ impl Node {
         let is_fresh = |replica: &Replica| replica.state.read_gate.fresh() > Some(self.witness.resumed_at);
         if self.witness.lineage.is_restored && self.is_active() && self.memberships().all(is_fresh) {
             (self.witness.lineage.is_restored, self.witness.lineage.restored_in) = (false, self.record.boot);
+            self.witness.lineage.is_revived.0 = false;
             self.witness.restored.remove(&self.record.node);
         }
     }
@@ -322,7 +325,7 @@ impl Node {
         self.leadership(group).is_some_and(|(leader, _)| leader.is_some())
     }
 
-    fn memberships(&self) -> impl Iterator<Item = &Replica> {
+    pub(super) fn memberships(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.values().map(|replica| &**replica).filter(|it| Membership::of(it) == Membership::Member)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::index::Index;
 use super::lifecycle::another_member;
+use super::votes::Votes;
 use super::{AfterSync, Boot, Node, RecoverError, StateMachines};
 use crate::bootstrap::Bootstrap;
 use crate::config::Config;
@@ -44,6 +45,7 @@ impl Node {
         record.nonces.insert(0, boot.nonce);
         record.nonces.truncate(MAX_NONCES);
         let mut node = Self {
+            votes: Votes::recover(record.node, recovered.votes),
             record,
             nonce: boot.nonce,
             peers: recovered.peers.into_iter().map(|peer| (peer.node, peer)).collect(),

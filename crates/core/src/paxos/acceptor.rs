@@ -13,6 +13,7 @@
 use crate::durable::Write;
 use crate::entry::Entry;
 use crate::message::{AcceptedEntry, Ack, Message, Refusal, Ticket};
+use crate::node::Deed;
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
@@ -271,11 +272,21 @@ impl ReplicaState {
         assert!(ballot > self.promised, "the promised ballot never decreases (invariant I3)");
         self.promised = ballot;
         cx.heartbeats.on_promise();
+        if !planted::on(Bug::PromiseWithoutBlank) {
+            self.note_deed(Deed::Promise, cx);
+        }
         // A pending acknowledgement of the old ballot must not be sent under the new one.
         self.pending_ack = None;
         self.failed_elections = self.failed_elections.saturating_add(1);
         self.ballots_without_decision = self.ballots_without_decision.saturating_add(1);
         self.reset_cursor(cx);
+    }
+
+    /// Has the node's ledger record a promise or a structural vote. Older releases could not read such a log.
+    fn note_deed(&self, deed: Deed, cx: &mut Context<'_>) {
+        if self.stamp().is_some() {
+            *cx.deed = Some(deed).max(*cx.deed);
+        }
     }
 
     /// Returns the reason why `ballot` cannot be promised, if there is one.
@@ -386,6 +397,9 @@ impl ReplicaState {
         // therefore use the disk reserve.
         let fits = entries.iter().all(|entry| cx.disk_space.admits(entry)).or_bug(Bug::ReserveNotUsed, || true);
         cx.effects.uses_reserve |= !fits;
+        if entries.iter().any(|entry| entry.kind.is_in_ledger()) {
+            self.note_deed(Deed::Vote, cx);
+        }
         cx.write(Write::Accept { group: self.name.group, ballot, first, entries });
         self.unsynced.push_back((cx.write, Unsynced::Stream(ballot, self.cursor.through)));
         if planted::on(Bug::AcceptBeforeSync) {

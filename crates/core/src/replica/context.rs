@@ -7,6 +7,7 @@ use crate::effects::{Effects, Reply};
 use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
 use crate::network::Network;
+use crate::node::Deed;
 use crate::ops::neighbour_probes::Probing;
 use crate::paxos::catch_up::CopySpace;
 use crate::paxos::descendants::KnownSplits;
@@ -50,6 +51,8 @@ pub(crate) struct Context<'a> {
     pub(crate) network: &'a mut Network,
     /// The nodes that have resumed from a rolled-back disk and not caught up yet.
     pub(crate) restored: &'a BTreeSet<NodeId>,
+    /// The promise or vote of this batch that the node's ledger must record.
+    pub(crate) deed: &'a mut Option<Deed>,
     /// The records of the nodes that this node has met or fenced.
     pub(crate) peers: &'a BTreeMap<NodeId, PeerRecord>,
     /// The other replicas of this node.

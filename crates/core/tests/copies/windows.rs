@@ -92,9 +92,15 @@ fn reordered_and_duplicated_messages_cost_no_timeout() {
             while !flights.is_empty() {
                 let flight = flights.swap_remove(rng.next() as usize % flights.len());
                 if rng.next().is_multiple_of(8) {
-                    cluster.network.send(cluster.now_ms, flight.from, flight.to, flight.message.clone());
+                    cluster.network.send(
+                        cluster.now_ms,
+                        flight.from,
+                        flight.to,
+                        flight.message.clone(),
+                        flight.ledger.clone(),
+                    );
                 }
-                cluster.network.send(cluster.now_ms, flight.from, flight.to, flight.message);
+                cluster.network.send(cluster.now_ms, flight.from, flight.to, flight.message, flight.ledger);
             }
         }
         assert_eq!(finish(&mut cluster), 1, "seed {seed}");
@@ -150,7 +156,7 @@ fn copy_survives_a_link_that_becomes_slow() {
     assert!(window.len() >= 16);
     for flight in window {
         cluster.run(1000);
-        cluster.network.send(cluster.now_ms, flight.from, flight.to, flight.message);
+        cluster.network.send(cluster.now_ms, flight.from, flight.to, flight.message, flight.ledger);
     }
     finish(&mut cluster);
 }

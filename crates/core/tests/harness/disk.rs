@@ -5,7 +5,7 @@ use scatter_core::codec::Encode;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Recovered, RecoveredReplica, Tombstone, Write};
 use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::group::{Configuration, Member, Role};
-use scatter_core::lineage::Lineage;
+use scatter_core::lineage::{Ledger, Lineage};
 use scatter_core::store::map::{MapBatch, MapStore};
 use scatter_core::store::{Batch, Read, Store, Visit};
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, ReplicaName, Slot};
@@ -28,6 +28,7 @@ pub(crate) struct Disk {
     pub(crate) lineage: Lineage,
     node: Option<NodeRecord>,
     peers: BTreeMap<NodeId, PeerRecord>,
+    ledger: Ledger,
     replicas: BTreeMap<GroupId, ReplicaLog>,
     tombstones: Vec<Tombstone>,
 }
@@ -40,6 +41,7 @@ impl Disk {
             Write::Peer { record } => {
                 self.peers.insert(record.node, *record);
             }
+            Write::Votes { records } => records.iter().for_each(|it| self.ledger.insert(it.clone(), None)),
             Write::Create { replica, after, inviter } => {
                 let log = ReplicaLog {
                     replica: *replica,
@@ -103,6 +105,7 @@ impl Disk {
         };
         Recovered {
             node: self.node.clone(),
+            votes: self.ledger.records().cloned().collect(),
             peers: self.peers.values().copied().collect(),
             replicas: self.replicas.values().map(replica).collect(),
             tombstones: self.tombstones.clone(),

@@ -5,7 +5,7 @@ use scatter_core::applier::ApplyOutput;
 use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::durable::Write;
 use scatter_core::effects::{ApplierTask, LogRead, Outgoing, Reply};
-use scatter_core::lineage::Standing;
+use scatter_core::lineage::{Ledger, Standing};
 use scatter_core::message::HelloError;
 use scatter_core::time::Now;
 use scatter_core::types::{NodeId, RequestId};
@@ -33,9 +33,19 @@ impl Cluster {
                 if let Some(progress) = sender.map(|sender| sender.node.progress()) {
                     self.process(to).node.note_progress(id(from), progress);
                 }
-                self.input(to, Input::Message { from: id(from), message: flight.message });
+                if self.admits(from, to, &flight.ledger) {
+                    self.input(to, Input::Message { from: id(from), message: flight.message });
+                }
             }
         }
+    }
+
+    /// Passes the ledger that precedes a message. Returns true if the message may follow.
+    fn admits(&mut self, from: char, to: char, ledger: &Ledger) -> bool {
+        let Some(process) = &self.hosts[&to].process else { return false };
+        let is_same = ledger.records().eq(process.node.ledger().records());
+        let Some(changes) = ledger.changes_since(0).filter(|_| !is_same) else { return true };
+        self.with_node(to, |node, now, effects| node.admit_ledger(now, id(from), changes, effects))
     }
 
     /// Performs the handshake if the connection is new. Returns false if the handshake fails or the receiver is down.
@@ -102,8 +112,11 @@ impl Cluster {
                 }
                 let Some((_, write, writes)) = process.syncs.pop_front() else { break };
                 process.inbox.push_back(Input::Synced { write });
-                let words: Vec<String> = writes.iter().map(|write| render::write(&self.names, write)).collect();
-                self.record(format!("{letter} disk"), words.join(", "));
+                let traced = writes.iter().filter(|write| !matches!(write, Write::Votes { .. }));
+                let words: Vec<String> = traced.map(|write| render::write(&self.names, write)).collect();
+                if !words.is_empty() {
+                    self.record(format!("{letter} disk"), words.join(", "));
+                }
                 let host = self.host(letter);
                 for write in &writes {
                     host.disk.add(write);
@@ -264,7 +277,8 @@ impl Cluster {
             super::network::to_legacy_form(&mut out.message);
         }
         let words = render::message(&self.names, &out.message);
-        let sent = self.network.send(self.now_ms, from, to, out.message);
+        let ledger = self.process(from).node.ledger().clone();
+        let sent = self.network.send(self.now_ms, from, to, out.message, ledger);
         if sent.is_traced {
             self.record(format!("{from} -> {to}"), format!("{words}{}", sent.fate));
         }

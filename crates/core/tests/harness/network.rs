@@ -3,10 +3,12 @@
 use super::render;
 use scatter_core::codec::Encode;
 use scatter_core::entry::DiskSpace;
+use scatter_core::lineage::Ledger;
 use scatter_core::message::{Ack, Message, PeerMessage};
 use scatter_core::ops::messages::GroupMessage;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 /// A message in flight.
 pub(crate) struct Flight {
@@ -14,6 +16,8 @@ pub(crate) struct Flight {
     pub(crate) from: char,
     pub(crate) to: char,
     pub(crate) message: PeerMessage,
+    /// The ledger that the sender had at the time of sending.
+    pub(crate) ledger: Arc<Ledger>,
 }
 
 /// A sender, a receiver and a group.
@@ -82,7 +86,14 @@ pub(crate) struct Network {
 const FRAME_BYTES: usize = 32 << 20;
 
 impl Network {
-    pub(crate) fn send(&mut self, now_ms: u64, from: char, to: char, message: PeerMessage) -> SendResult {
+    pub(crate) fn send(
+        &mut self,
+        now_ms: u64,
+        from: char,
+        to: char,
+        message: PeerMessage,
+        ledger: Arc<Ledger>,
+    ) -> SendResult {
         if message.to_bytes().len() > FRAME_BYTES {
             return SendResult { fate: " (larger than a frame: lost)", is_traced: true };
         }
@@ -94,14 +105,14 @@ impl Network {
             rule.on(from, to) && kinds && (rule.group.is_none() || rule.group == group)
         };
         let rule = self.rules.iter().find(applies).cloned();
-        let mut flight = Flight { due_ms: now_ms + 1 + self.extra_latency_ms, from, to, message };
+        let mut flight = Flight { due_ms: now_ms + 1 + self.extra_latency_ms, from, to, message, ledger };
         let fate = match rule.map(|rule| rule.fate) {
             Some(Fate::Held) => {
                 self.held.push(flight);
                 " (held)"
             }
             Some(Fate::Duplicated) => {
-                self.held.push(Flight { message: flight.message.clone(), ..flight });
+                self.held.push(Flight { message: flight.message.clone(), ledger: flight.ledger.clone(), ..flight });
                 self.flights.push_back(flight);
                 " (a copy held)"
             }
@@ -134,6 +145,7 @@ impl Network {
             | PeerMessage::HeartbeatSetAck { .. }
             | PeerMessage::HeartbeatSetDropped { .. }
             | PeerMessage::Progress { .. }
+            | PeerMessage::Ledger { .. }
             | PeerMessage::Gossip { .. } => return true,
             PeerMessage::NodeHeartbeat { generation, .. } | PeerMessage::NodeHeartbeatAck { generation, .. } => {
                 return self.node_heartbeats.insert((from, to, *generation));

@@ -243,6 +243,7 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::Bound { .. } => "Bound",
         PeerMessage::Gossip { .. } => "Gossip",
         PeerMessage::Progress { .. } => "Progress",
+        PeerMessage::Ledger { .. } => "Ledger",
         PeerMessage::HeartbeatSet { .. } => "HeartbeatSet",
         PeerMessage::HeartbeatSetAck { .. } => "HeartbeatSetAck",
         PeerMessage::NodeHeartbeat { .. } => "NodeHeartbeat",
@@ -301,6 +302,7 @@ pub(crate) fn destination(message: &PeerMessage) -> Option<GroupId> {
         | PeerMessage::Bound { .. }
         | PeerMessage::Gossip { .. }
         | PeerMessage::Progress { .. }
+        | PeerMessage::Ledger { .. }
         | PeerMessage::HeartbeatSet { .. }
         | PeerMessage::HeartbeatSetAck { .. }
         | PeerMessage::NodeHeartbeat { .. }
@@ -317,7 +319,9 @@ fn binding(binding: &Binding) -> String {
 pub(crate) fn message(names: &Names, message: &PeerMessage) -> String {
     let kind = kind(message);
     let (before, rest) = match message {
-        PeerMessage::Gossip { .. } | PeerMessage::Progress { .. } => (String::new(), String::new()),
+        PeerMessage::Gossip { .. } | PeerMessage::Progress { .. } | PeerMessage::Ledger { .. } => {
+            (String::new(), String::new())
+        }
         PeerMessage::HeartbeatSet { groups, .. } => {
             let groups: Vec<String> = groups.iter().map(|covered| names.of(covered.group)).collect();
             (String::new(), groups.join(" "))
@@ -476,6 +480,7 @@ pub(crate) fn write(names: &Names, write: &Write) -> String {
         Write::Node { record } => return node_record(record),
         Write::Peer { record } if record.fenced => return format!("peer {} fenced", letter(record.node)),
         Write::Peer { record } => return format!("peer {} boot {}", letter(record.node), record.boot),
+        Write::Votes { .. } => return "ledger".to_owned(),
         Write::Create { replica, after, inviter } => {
             let inviter =
                 inviter.map(|by| format!(", invited by {}", name(by.node, by.incarnation))).unwrap_or_default();
@@ -531,6 +536,8 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
 pub(crate) fn hold(hold: Hold) -> String {
     match hold {
         Hold::RolledBack { witness } => format!("{} has seen a later state", letter(witness)),
+        Hold::LostVote { witness } => format!("{} knows a vote that it has lost", letter(witness)),
+        Hold::Overruled { node } => format!("others serve with a vote that {} has lost", letter(node)),
         Hold::Copy => "it is a copy".to_owned(),
         Hold::Diverged { .. } => "its history has diverged".to_owned(),
         Hold::LateWitness { node } => format!("{} has served from a rolled-back disk", letter(node)),

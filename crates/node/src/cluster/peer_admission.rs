@@ -1,30 +1,30 @@
 //! Peer admission: passes handshakes from the transport to the core, which decides whether a peer may connect.
 
-use crate::driver::SharedDriver;
+use crate::driver::{Evidence, SharedDriver};
 use crate::transport::{Gatekeeper, PeerSink, check_introduction};
 use bytes::Bytes;
 use scatter_core::codec::{Decode, Encode};
-use scatter_core::lineage::Progress;
+use scatter_core::lineage::{Ledger, Progress};
 use scatter_core::message::{Hello, HelloError};
 use scatter_core::types::NodeId;
 use scatter_wire::{Channel, Identity, PeerHello, Refused, RefusedReason};
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Adapts the driver to the transport's [`Gatekeeper`] and [`PeerSink`] traits. The extension of a handshake is the
 /// core's [`Hello`].
 pub struct PeerAdmission {
     driver: SharedDriver,
-    /// The transport asks for the progress while the driver is borrowed.
-    progress: Rc<Cell<Progress>>,
+    evidence: Rc<RefCell<Evidence>>,
 }
 
 impl PeerAdmission {
     /// Creates the adapter.
     #[must_use]
     pub fn new(driver: SharedDriver) -> Self {
-        let progress = driver.borrow().shared_progress();
-        Self { driver, progress }
+        let evidence = driver.borrow().shared_evidence();
+        Self { driver, evidence }
     }
 
     fn check_peer(&self, theirs: &Identity, to: Option<NodeId>, extension: &Bytes) -> Result<(), Refused> {
@@ -71,7 +71,11 @@ impl Gatekeeper for PeerAdmission {
     }
 
     fn progress(&self) -> Option<Progress> {
-        Some(self.progress.get())
+        Some(self.evidence.borrow().progress)
+    }
+
+    fn ledger(&self) -> Option<Arc<Ledger>> {
+        Some(self.evidence.borrow().ledger.clone())
     }
 
     fn check(&self, hello: &PeerHello, extension: &Bytes) -> Result<(), Refused> {
@@ -92,8 +96,8 @@ impl Gatekeeper for PeerAdmission {
 }
 
 impl PeerSink for PeerAdmission {
-    fn frame(&self, from: NodeId, _channel: Channel, frame: Bytes) {
-        self.driver.borrow_mut().on_frame(from, frame);
+    fn frame(&self, from: NodeId, _channel: Channel, frame: Bytes) -> bool {
+        self.driver.borrow_mut().on_frame(from, frame)
     }
 
     fn batch_end(&self, from: NodeId) -> bool {

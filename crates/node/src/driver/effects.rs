@@ -28,7 +28,7 @@ impl Driver {
     pub(super) fn execute_effects(&mut self) {
         let now = crate::host::clock::now();
         self.node.flush(now, &mut self.effects);
-        self.progress.set(self.node.progress());
+        self.share_evidence();
         if self.inbox.set_eager(self.node.waits_for_apply()) {
             self.rearm.notify_one();
         }

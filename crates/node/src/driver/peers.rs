@@ -6,17 +6,18 @@ use crate::driver::events::Event;
 use crate::transport::{MAX_UNUSED_ADDRESSES, Presence};
 use bytes::Bytes;
 use rand::seq::IteratorRandom as _;
-use scatter_core::Input;
 use scatter_core::codec::Decode;
-use scatter_core::lineage::{Progress, Standing};
+use scatter_core::lineage::{Ledger, Progress, Standing};
 use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::time::Instant;
 use scatter_core::types::{ClusterId, NodeId};
+use scatter_core::{Input, Node};
 use scatter_wire::{Channel, Identity, NodeInfo, NodeState, RefusedReason};
-use std::cell::{Cell, LazyCell, RefCell};
+use std::cell::{LazyCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The interval between handshakes with a seed at whose address no live node is known. It is well below
@@ -28,6 +29,20 @@ const SEED_GRACE: Duration = Duration::from_secs(5);
 
 /// The addresses with a probe in flight.
 pub(super) type Dials = Rc<RefCell<BTreeSet<String>>>;
+
+/// A copy of what the core tells its peers. The transport needs it while the driver is borrowed.
+pub struct Evidence {
+    /// The core's progress.
+    pub progress: Progress,
+    /// The core's ledger.
+    pub ledger: Arc<Ledger>,
+}
+
+impl Evidence {
+    pub(super) fn of(node: &Node) -> Self {
+        Self { progress: node.progress(), ledger: node.ledger().clone() }
+    }
+}
 
 impl Driver {
     /// Returns this node's current handshake identity.
@@ -48,10 +63,14 @@ impl Driver {
         self.is_recorded().then(|| self.node.hello(to))
     }
 
-    /// Returns a cell that always holds this node's progress.
+    /// Returns a cell that always holds this node's evidence.
     #[must_use]
-    pub fn shared_progress(&self) -> Rc<Cell<Progress>> {
-        self.progress.clone()
+    pub fn shared_evidence(&self) -> Rc<RefCell<Evidence>> {
+        self.evidence.clone()
+    }
+
+    pub(super) fn share_evidence(&self) {
+        self.evidence.replace(Evidence::of(&self.node));
     }
 
     fn check_hello(&mut self, hello: &Hello) -> Result<(), HelloError> {
@@ -101,9 +120,15 @@ impl Driver {
         }
     }
 
-    /// Handles a frame from a peer.
-    pub fn on_frame(&mut self, from: NodeId, frame: Bytes) {
+    /// Handles a frame from a peer. Returns false if the connection must close.
+    pub fn on_frame(&mut self, from: NodeId, frame: Bytes) -> bool {
         match PeerMessage::from_all(frame) {
+            Ok(PeerMessage::Ledger { changes }) => {
+                let is_admitted = self.node.admit_ledger(crate::host::clock::now(), from, changes, &mut self.effects);
+                // Gossip sends its datagrams without waiting for the event loop.
+                self.share_evidence();
+                return is_admitted;
+            }
             Ok(PeerMessage::Gossip { datagram }) => {
                 if let Some(gossip) = self.gossip.as_mut().filter(|_| self.node.is_active()) {
                     // Copy the datagram: gossip may retain it, which would pin the whole receive buffer.
@@ -122,6 +147,7 @@ impl Driver {
             }
             Err(error) => tracing::warn!(%from, %error, "cannot decode a peer message"),
         }
+        true
     }
 
     /// Wakes the event loop once all frames from one socket read have been handled. The tasks of other connections that

@@ -55,6 +55,13 @@ impl DiskFinding {
 fn cause(hold: Hold) -> String {
     match hold {
         Hold::RolledBack { witness } => format!("its disk was rolled back: node {witness} has seen a later state"),
+        Hold::LostVote { witness } => format!(
+            "its disk was rolled back: node {witness} knows of a split, merge or change of members that the disk lacks"
+        ),
+        Hold::Overruled { node } => format!(
+            "it has continued from the rolled-back disk of node {node}, while other nodes serve with a split, merge or \
+             change of members that this disk lacks"
+        ),
         Hold::Copy => "its disk is a copy of a node that is running".to_owned(),
         Hold::LateWitness { node } => {
             format!("it may hold writes that the cluster lost when the disk of node {node} was rolled back")
@@ -69,7 +76,8 @@ impl Driver {
         let Standing::Held { hold } = self.node.standing() else { return None };
         let outlook = match hold {
             Hold::RolledBack { .. } | Hold::Copy => "It keeps its data until its groups work without it",
-            Hold::LateWitness { .. } | Hold::Diverged { .. } => {
+            Hold::LostVote { .. } => "It keeps its data until its groups work without it, or an operator revives it",
+            Hold::LateWitness { .. } | Hold::Diverged { .. } | Hold::Overruled { .. } => {
                 "It keeps its data until an operator replaces or revives it"
             }
         };

@@ -478,6 +478,7 @@ fn truncations<'a>(waiting: impl Iterator<Item = &'a Write>) -> BTreeMap<GroupId
             Write::Truncate { .. }
             | Write::Node { .. }
             | Write::Peer { .. }
+            | Write::Votes { .. }
             | Write::HardState { .. }
             | Write::Accept { .. } => {}
         }

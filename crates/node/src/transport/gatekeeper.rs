@@ -1,9 +1,10 @@
 //! The checks that decide whether a peer handshake is accepted.
 
 use bytes::Bytes;
-use scatter_core::lineage::Progress;
+use scatter_core::lineage::{Ledger, Progress};
 use scatter_core::types::NodeId;
 use scatter_wire::{Identity, PeerHello, Refused, RefusedReason};
+use std::sync::Arc;
 
 /// Accepts or rejects peer handshakes. It is called on the transport's thread.
 pub trait Gatekeeper {
@@ -22,6 +23,11 @@ pub trait Gatekeeper {
 
     /// Returns this node's progress. Control connections send each change together with their next frames.
     fn progress(&self) -> Option<Progress> {
+        None
+    }
+
+    /// Returns this node's ledger. Every connection sends its changes before any frame that may depend on them.
+    fn ledger(&self) -> Option<Arc<Ledger>> {
         None
     }
 

@@ -303,7 +303,10 @@ async fn read_peer(
     loop {
         let mut frames = 0;
         while let Some(frame) = buffer.next_frame()? {
-            inner.sink.frame(from, channel, frame);
+            if !inner.sink.frame(from, channel, frame) {
+                inner.sink.batch_end(from);
+                return Ok(());
+            }
             frames += 1;
         }
         if frames > 0 {
@@ -340,9 +343,9 @@ async fn read_bulk_peer(
 ) -> io::Result<()> {
     let mut frames = inner.bulk_io.read(stream, acks, inner.meter(from, Channel::Bulk), buffer)?;
     while let Some(frame) = frames.recv().await {
-        inner.sink.frame(from, Channel::Bulk, frame?);
+        let may_continue = inner.sink.frame(from, Channel::Bulk, frame?);
         inner.metrics.frames_received.add(1);
-        if !inner.sink.batch_end(from) {
+        if !inner.sink.batch_end(from) || !may_continue {
             break;
         }
     }

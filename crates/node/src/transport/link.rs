@@ -30,6 +30,9 @@ use tokio::task::AbortHandle;
 /// queue, where the core sees it.
 const MAX_UNSENT_DATA_BYTES: u32 = 256 << 10;
 
+/// The wire version that introduces [`PeerMessage::Ledger`].
+const FIRST_VERSION_WITH_LEDGER: u16 = 12;
+
 /// The result of passing a frame to the transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SendResult {
@@ -49,6 +52,8 @@ pub(super) struct Link {
     remote_address: Cell<Option<SocketAddr>>,
     /// The progress that this connection has last sent, or `None` if it sends none.
     sent_progress: Cell<Option<Progress>>,
+    /// The version of the ledger that this connection has sent, or `None` if the peer's release has no ledger.
+    sent_ledger: Cell<Option<u64>>,
     /// True while the socket or the bulk thread accepts no more data. Senders then only queue their frames, and this
     /// connection's background task writes them later.
     blocked: Cell<bool>,
@@ -104,6 +109,7 @@ impl Link {
             writer: RefCell::new(None),
             remote_address: Cell::new(None),
             sent_progress: Cell::new(None),
+            sent_ledger: Cell::new(None),
             blocked: Cell::new(false),
             wake: Notify::new(),
             failed: Cell::new(false),
@@ -237,9 +243,20 @@ impl Link {
         }
     }
 
+    /// Puts the ledger's changes ahead of the queued frames.
+    fn queue_ledger(&self, queue: &mut FrameQueue) {
+        if let (Some(sent), Some(ledger)) = (self.sent_ledger.get(), self.inner.gatekeeper.ledger())
+            && let Some(changes) = ledger.changes_since(sent)
+        {
+            self.sent_ledger.set(Some(ledger.version()));
+            queue.pin(Frame::encode(&PeerMessage::Ledger { changes }));
+        }
+    }
+
     /// Writes until the queue is empty. Fails with `WouldBlock` if the writer is full.
     fn write(&self, writer: &Writer) -> io::Result<()> {
         let mut queue = self.queue.borrow_mut();
+        self.queue_ledger(&mut queue);
         while !queue.is_empty() {
             match writer {
                 Writer::Socket(stream, acks) => {
@@ -347,6 +364,7 @@ impl Link {
         };
         let (stream, peer) = self.inner.connect(&address, Some(self.node), self.channel).await?;
         self.sent_progress.set((self.channel == Channel::Control).then(Progress::default));
+        self.sent_ledger.set((peer.version >= FIRST_VERSION_WITH_LEDGER).then_some(0));
         Ok((stream, peer))
     }
 

@@ -159,8 +159,8 @@ impl Default for TransportConfig {
 /// Receives frames from peers. It is called on the transport's thread and must not block.
 pub trait PeerSink {
     /// Handles one frame, in connection order. `frame` shares the receive buffer, so copy any data that is kept for
-    /// long.
-    fn frame(&self, from: NodeId, channel: Channel, frame: Bytes);
+    /// long. Returns false to close the connection without handling its later frames.
+    fn frame(&self, from: NodeId, channel: Channel, frame: Bytes) -> bool;
 
     /// Called after all frames of one socket read, so that they can be processed together. Returns false to close the
     /// connection.

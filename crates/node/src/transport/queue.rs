@@ -23,12 +23,14 @@ pub(super) struct FrameQueue {
     bytes: usize,
     /// True if the first frame is partly written. It must then be completed on the same connection.
     begun: bool,
+    /// The number of frames at the front that must not be dropped, apart from a partly written one.
+    pinned: usize,
     limits: QueueLimits,
 }
 
 impl FrameQueue {
     pub(super) fn new(limits: QueueLimits) -> Self {
-        Self { frames: VecDeque::new(), bytes: 0, begun: false, limits }
+        Self { frames: VecDeque::new(), bytes: 0, begun: false, pinned: 0, limits }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -63,7 +65,7 @@ impl FrameQueue {
     /// dropped frames.
     pub(super) fn push_newest(&mut self, frame: Frame) -> usize {
         let mut dropped = 0;
-        let kept = usize::from(self.begun);
+        let kept = self.kept();
         while !self.has_space(frame.len()) {
             let Some(oldest) = self.frames.remove(kept) else { break };
             self.bytes -= oldest.len();
@@ -74,10 +76,23 @@ impl FrameQueue {
         dropped
     }
 
+    /// Adds a frame that precedes all frames that could still be dropped, and is never dropped itself.
+    pub(super) fn pin(&mut self, frame: Frame) {
+        let index = self.kept();
+        self.bytes += frame.len();
+        self.frames.insert(index, frame);
+        self.pinned = index + 1;
+    }
+
+    fn kept(&self) -> usize {
+        self.pinned.max(self.begun.into())
+    }
+
     /// Removes the first frame, which must not be partly written.
     pub(super) fn pop(&mut self) -> Option<Frame> {
         let frame = self.frames.pop_front()?;
         self.bytes -= frame.len();
+        self.pinned = self.pinned.saturating_sub(1);
         Some(frame)
     }
 
@@ -109,6 +124,7 @@ impl FrameQueue {
             self.begun = false;
             completed += 1;
         }
+        self.pinned = self.pinned.saturating_sub(completed);
         completed
     }
 
@@ -116,8 +132,7 @@ impl FrameQueue {
     pub(super) fn clear(&mut self) -> usize {
         let dropped = self.frames.len();
         self.frames.clear();
-        self.bytes = 0;
-        self.begun = false;
+        (self.bytes, self.begun, self.pinned) = (0, false, 0);
         dropped
     }
 }

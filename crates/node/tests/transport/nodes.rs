@@ -253,10 +253,11 @@ impl Sink {
 }
 
 impl PeerSink for Sink {
-    fn frame(&self, from: NodeId, channel: Channel, mut frame: Bytes) {
+    fn frame(&self, from: NodeId, channel: Channel, mut frame: Bytes) -> bool {
         let number = u32::decode(&mut frame).expect("a number");
         assert!(frame.iter().all(|byte| *byte == 0xaa), "a corrupt frame");
         self.frames.borrow_mut().push((from, channel, number));
+        true
     }
 
     fn batch_end(&self, _from: NodeId) -> bool {

@@ -113,6 +113,7 @@ impl World {
             next_reader: 1,
             snapshot_requests: SnapshotRequests::default(),
             proposed: BTreeMap::new(),
+            ledger_versions: BTreeMap::new(),
             connections: BTreeMap::new(),
             address_book: BTreeMap::new(),
             gossip: None,

@@ -439,6 +439,7 @@ pub(super) fn collect(state: &State) -> Recovered {
     };
     Recovered {
         node: state.node.clone(),
+        votes: state.ledger.records().cloned().collect(),
         peers: state.peers.values().copied().collect(),
         replicas: state.replicas.values().map(replica).collect(),
         tombstones: state.tombstones.iter().cloned().collect(),

@@ -3,9 +3,10 @@
 use super::LogError;
 use super::directory::SegmentFile;
 use bytes::{Bytes, BytesMut};
-use scatter_core::codec::{Decode, DecodeError, Encode};
+use scatter_core::codec::{Decode, DecodeError, Encode, Trailing};
 use scatter_core::codec_struct;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Tombstone, Tombstones, Write};
+use scatter_core::lineage::{Ledger, VoteRecord};
 use scatter_core::types::{GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -145,9 +146,10 @@ pub(super) struct Checkpoint {
     tombstones: UnboundedList<Tombstone>,
     /// The older segments that are still needed.
     pub(super) segments: Vec<Extent>,
+    votes: Trailing<Vec<VoteRecord>>,
 }
 
-codec_struct!(Checkpoint { node, peers, replicas, tombstones, segments });
+codec_struct!(Checkpoint { node, peers, replicas, tombstones, segments, votes });
 
 /// The state of the whole log.
 #[derive(Default, Debug)]
@@ -156,6 +158,7 @@ pub(super) struct State {
     pub(super) peers: BTreeMap<NodeId, PeerRecord>,
     pub(super) replicas: BTreeMap<GroupId, Replica>,
     pub(super) tombstones: Tombstones,
+    pub(super) ledger: Ledger,
     pub(super) segments: BTreeMap<u32, Segment>,
     /// The segment ID and offset at which the written records end. Later records are still buffered and cannot be read.
     pub(super) written: (u32, u32),
@@ -181,14 +184,22 @@ impl State {
             created_at: from.created_at,
             runs: VecDeque::new(),
         };
-        Self {
+        let mut state = Self {
             node: checkpoint.node,
             peers: checkpoint.peers.0.into_iter().map(|peer| (peer.node, peer)).collect(),
             replicas: checkpoint.replicas.into_iter().map(|from| (from.name.group, replica(from))).collect(),
             tombstones: checkpoint.tombstones.0.into_iter().collect(),
             segments: BTreeMap::new(),
+            ledger: Ledger::default(),
             written: (0, 0),
-        }
+        };
+        state.add_votes(&checkpoint.votes.0);
+        state
+    }
+
+    fn add_votes(&mut self, records: &[VoteRecord]) {
+        let owner = self.node.as_ref().map(|record| record.node);
+        records.iter().for_each(|record| self.ledger.insert(record.clone(), owner));
     }
 
     /// Encodes a checkpoint of the current state. It lists the segments that have live entries.
@@ -209,6 +220,7 @@ impl State {
                 .collect(),
             tombstones: UnboundedList(self.tombstones.iter().cloned().collect()),
             segments: self.segments.values().filter(|old| old.live_bytes > 0).map(|old| old.extent).collect(),
+            votes: Trailing(self.ledger.records().cloned().collect()),
         };
         let mut out = BytesMut::new();
         checkpoint.encode(&mut out);
@@ -230,7 +242,7 @@ impl State {
         };
         for write in writes {
             match write {
-                Write::Node { .. } | Write::Peer { .. } => {}
+                Write::Node { .. } | Write::Peer { .. } | Write::Votes { .. } => {}
                 Write::Create { replica, .. } => changed.push((replica.group, Some(replica.incarnation))),
                 Write::Tombstone { replica, .. } => {
                     if live(&changed, &replica.group).is_some_and(|incarnation| incarnation <= replica.incarnation) {
@@ -254,6 +266,7 @@ impl State {
             Write::Peer { record } => {
                 self.peers.insert(record.node, *record);
             }
+            Write::Votes { records } => self.add_votes(records),
             Write::Create { replica, after, inviter } => {
                 self.drop_replica(replica.group);
                 let created_at = Replica {

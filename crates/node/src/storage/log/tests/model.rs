@@ -3,6 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 use scatter_core::durable::{RecoveredReplica, Tombstone};
+use scatter_core::lineage::VoteRecord;
 use std::collections::BTreeMap;
 
 /// The expected log state, kept in plain maps.
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 pub(super) struct Model {
     node: Option<NodeRecord>,
     peers: BTreeMap<NodeId, PeerRecord>,
+    votes: BTreeMap<NodeId, VoteRecord>,
     pub(super) replicas: BTreeMap<GroupId, Replica>,
     tombstones: BTreeMap<GroupId, Tombstone>,
 }
@@ -35,6 +37,12 @@ impl Model {
             Write::Node { record } => self.node = Some(record),
             Write::Peer { record } => {
                 self.peers.insert(record.node, record);
+            }
+            Write::Votes { records } => {
+                for record in records {
+                    let known = self.votes.entry(record.node).or_insert_with(|| record.clone());
+                    known.last = known.last.max(record.last);
+                }
             }
             Write::Create { replica, after, inviter } => {
                 let (hard, entries) = (HardState::default(), BTreeMap::new());
@@ -84,6 +92,7 @@ impl Model {
         };
         Recovered {
             node: self.node.clone(),
+            votes: self.votes.values().cloned().collect(),
             peers: self.peers.values().copied().collect(),
             replicas: self.replicas.values().map(replica).collect(),
             tombstones: self.tombstones.values().cloned().collect(),
@@ -148,7 +157,10 @@ fn writes_of(kind: Kind, model: &Model, incarnation: &mut u64) -> Vec<Write> {
     let mut writes = Vec::new();
     match kind {
         Kind::Node(boot) => writes.push(node(boot)),
-        Kind::Peer(id, boot) => writes.push(peer(id, boot)),
+        Kind::Peer(id, boot) => {
+            let record = VoteRecord { node: NodeId(id), last: boot.saturating_add(1), blanks: Vec::new() };
+            writes.extend([peer(id, boot), Write::Votes { records: vec![record] }]);
+        }
         Kind::Create(group, after) => writes.push(create(group, next(), after)),
         Kind::Hard(group, round) => {
             if lacks(group) {
