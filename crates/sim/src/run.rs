@@ -125,7 +125,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     if world.plan.profile == Profile::Copies {
         world.run_copies(begin)?;
     }
-    let before_rollback = if world.plan.profile == Profile::Rollbacks { world.run_rollbacks()? } else { 0 };
+    let before_rollback = if world.plan.profile == Profile::Rollbacks { world.run_rollbacks(begin)? } else { 0 };
     if let Some(Scenario::Repair(story)) = world.plan.scenario {
         world.run_story(story)?;
     }

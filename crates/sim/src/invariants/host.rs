@@ -200,7 +200,7 @@ impl World {
         let live = &mut self.hosts[host].live;
         for write in writes {
             match write {
-                Write::Node { .. } | Write::Peer { .. } => {}
+                Write::Node { .. } | Write::Peer { .. } | Write::Votes { .. } => {}
                 Write::Create { replica, .. } => {
                     live.insert(replica.group, Slot(0));
                 }

@@ -3,9 +3,10 @@
 //!
 //! Each host leaves the group's history at a moment of its own. A host that will be rolled back does so by having its
 //! snapshot taken, and works on. Any other host is powered off, partitioned or paused. Some runs roll back no disk, and
-//! restart all hosts instead.
+//! restart all hosts instead. Others follow the script in [`reshaping`].
 
 mod cursors;
+mod reshaping;
 
 use crate::disk::{Disk, DiskCopy};
 use crate::history::{End, Operation, Response, Time};
@@ -59,27 +60,32 @@ struct Script {
     cursors: Vec<Cursor>,
 }
 
-impl World {
-    /// Runs the profile's script. Returns the number of client operations that precede the rollback.
-    ///
-    /// # Errors
-    /// Returns the first invariant violation.
-    pub(crate) fn run_rollbacks(&mut self) -> Result<usize, InvariantViolation> {
-        let script = &mut Script {
-            random: Random::new(self.plan.seed ^ SALT),
+impl Script {
+    fn new(seed: u64) -> Self {
+        Self {
+            random: Random::new(seed ^ SALT),
             snapshots: BTreeMap::new(),
             paused: BTreeSet::new(),
             cut: BTreeSet::new(),
             pauses_clients: false,
             stopped_at: None,
             cursors: Vec::new(),
-        };
-        self.observer.expect_rollback();
-        // A rollback also loses the records of idempotency keys.
-        self.workload.end_idempotent_writes();
-        self.nemesis.has_slow_probes = script.random.permille(500);
-        self.pass(script, 3 * SECOND)?;
+        }
+    }
+}
 
+impl World {
+    /// Runs the profile's script. Returns the number of client operations that precede the rollback. `begin` starts a
+    /// new world in the way that this one was started.
+    ///
+    /// # Errors
+    /// Returns the first invariant violation.
+    pub(crate) fn run_rollbacks(&mut self, begin: fn(&mut Self) -> CheckResult) -> Result<usize, InvariantViolation> {
+        let script = &mut Script::new(self.plan.seed);
+        self.begin_script(script)?;
+        if self.hosts.len() >= 3 && Random::new(self.plan.seed ^ !SALT).permille(300) {
+            return self.lose_reshaping(script, begin).map(|()| 0);
+        }
         let exits = draw_exits(&mut script.random, self.hosts.len());
         for moment in 0..MOMENTS {
             for (host, (_, exit)) in exits.iter().enumerate().filter(|(_, (at, _))| *at == moment) {
@@ -104,6 +110,14 @@ impl World {
         self.return_in_order(script, &order)?;
         self.resolve_holds(script)?;
         Ok(operations)
+    }
+
+    fn begin_script(&mut self, script: &mut Script) -> CheckResult {
+        self.observer.expect_rollback();
+        // A rollback also loses the records of idempotency keys.
+        self.workload.end_idempotent_writes();
+        self.nemesis.has_slow_probes = script.random.permille(500);
+        self.pass(script, 3 * SECOND)
     }
 
     fn leave_history(&mut self, script: &mut Script, host: usize, exit: Exit) -> CheckResult {
@@ -203,11 +217,19 @@ impl World {
     /// I147: a diverged replica's node is not held.
     fn resolve_holds(&mut self, script: &mut Script) -> CheckResult {
         let hosts = 0..self.hosts.len();
-        // A rolled-back node does not resume while a witness runs the process that saw its later state.
-        if hosts.clone().any(|host| matches!(self.hold_of(host), Some(Hold::RolledBack { .. }))) {
-            for host in hosts.clone().filter(|host| !script.snapshots.contains_key(host)) {
-                self.crash(host);
-                self.start(host)?;
+        // A rolled-back node does not resume while a witness runs the process that saw its later state, nor by itself
+        // if it has lost a structural vote.
+        if hosts.clone().any(|host| self.hold_of(host).is_some_and(|hold| !hold.is_final())) {
+            for host in hosts.clone() {
+                let has_lost_vote = matches!(self.hold_of(host), Some(Hold::LostVote { .. }));
+                if has_lost_vote || !script.snapshots.contains_key(&host) {
+                    self.crash(host);
+                    if has_lost_vote {
+                        self.txn.counts.count("revived nodes", 1);
+                        self.hosts[host].disk.lineage.revive();
+                    }
+                    self.start(host)?;
+                }
             }
             self.pass(script, SETTLING_TIME)?;
         }
@@ -291,7 +313,7 @@ impl World {
     }
 
     fn is_held_for_good(&self, host: usize) -> bool {
-        self.hold_of(host).is_some_and(|hold| !matches!(hold, Hold::RolledBack { .. }))
+        self.hold_of(host).is_some_and(Hold::is_final)
     }
 
     /// Prepares the history for the linearizability check, if a group has forked. Of the first `operations`, which were

@@ -35,7 +35,11 @@ impl Observer {
                 Write::HardState { group, state } => {
                     self.group(*group).rounds.insert(state.promised.round);
                 }
-                Write::Node { .. } | Write::Peer { .. } | Write::Create { .. } | Write::Truncate { .. } => {}
+                Write::Node { .. }
+                | Write::Peer { .. }
+                | Write::Votes { .. }
+                | Write::Create { .. }
+                | Write::Truncate { .. } => {}
             }
         }
     }

@@ -26,6 +26,8 @@ pub(super) struct Rollback {
     /// The groups that a lost split has created.
     lost_groups: BTreeSet<GroupId>,
     diverged: BTreeSet<(usize, GroupId)>,
+    /// The hosts whose disks come from a history that the observer has not seen.
+    lost_hosts: BTreeSet<usize>,
     /// The versions that each slot has assigned, with the keys of their commands.
     written: Vec<(GroupId, Slot, Key, Version)>,
     lost_writes: BTreeSet<(Key, Version)>,
@@ -67,6 +69,16 @@ impl Observer {
         }
     }
 
+    /// Records whether a host's disk comes from a history that the observer has not seen.
+    pub(crate) fn mark_lost_host(&mut self, host: usize, is_lost: bool) {
+        let Some(Rollback { lost_hosts, .. }) = &mut self.rollback else { return };
+        _ = if is_lost { lost_hosts.insert(host) } else { lost_hosts.remove(&host) };
+    }
+
+    fn is_lost_host(&self, host: usize) -> bool {
+        self.rollback.as_ref().is_some_and(|rollback| rollback.lost_hosts.contains(&host))
+    }
+
     /// Records that a host's process has ended. The next one may have forgotten some decisions.
     pub(crate) fn on_crash(&mut self, host: usize) {
         if let Some(rollback) = &mut self.rollback {
@@ -82,7 +94,8 @@ impl Observer {
 
     /// Returns true if the host's replica of `group` follows the lost history.
     pub(crate) fn has_diverged(&self, host: usize, group: GroupId) -> bool {
-        self.rollback.as_ref().is_some_and(|it| it.diverged.contains(&(host, group)) || it.lost_groups.contains(&group))
+        let has_diverged = |it: &Rollback| it.diverged.contains(&(host, group)) || it.lost_groups.contains(&group);
+        self.is_lost_host(host) || self.rollback.as_ref().is_some_and(has_diverged)
     }
 
     /// Returns true if the host's process has decided a write that was proposed after `group` forked.
@@ -132,6 +145,9 @@ impl Observer {
         slot: Slot,
         digest: u64,
     ) -> Result<bool, InvariantViolation> {
+        if self.is_lost_host(host) {
+            return Ok(true);
+        }
         let (Some(rollback), Some(record)) = (&mut self.rollback, self.groups.get(&group)) else { return Ok(false) };
         rollback.decided_by.insert((host, group), slot);
         let Some((first, _)) = rollback.forks.get(&group) else {
@@ -168,6 +184,9 @@ impl Observer {
         state: &GroupState,
         fingerprint: u64,
     ) -> Result<bool, InvariantViolation> {
+        if self.is_lost_host(host) {
+            return Ok(true);
+        }
         let Some(rollback) = &mut self.rollback else { return Ok(false) };
         let GroupState { group, applied, .. } = *state;
         let decided = rollback.decided_by.entry((host, group)).or_default();
