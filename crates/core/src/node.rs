@@ -548,6 +548,7 @@ impl Node {
             network: &mut self.network,
             restored: &self.witness.restored,
             deed: &mut self.votes.deed,
+            has_ledger: self.votes.is_in_use,
             peers: &self.peers,
             local_replicas: &self.replicas,
             known_splits: &mut self.known_splits,

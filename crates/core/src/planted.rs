@@ -200,8 +200,8 @@ bugs! {
     VotesNotCompared => "votes-not-compared",
     /// A ledger takes from each peer only that peer's own record.
     HearsayIgnored => "hearsay-ignored",
-    /// A node makes a promise without declaring its blank.
-    PromiseWithoutBlank => "promise-without-blank",
+    /// A node declares its blank only with its first structural vote.
+    BlankOnlyWithVote => "blank-only-with-vote",
     /// A node tells its peers of a structural vote that a crash can still undo.
     VoteToldBeforeSync => "vote-told-before-sync",
     /// A restarted node knows only its own structural votes.
@@ -210,6 +210,8 @@ bugs! {
     StoreOvertakesVotes => "store-overtakes-votes",
     /// A witness without a quorum stops the nodes of the new history.
     IdleWitnessOverrules => "idle-witness-overrules",
+    /// A witness is held although its groups could still get a majority.
+    StartingWitnessHeld => "starting-witness-held",
     /// A replica handles messages from a replica whose marks contradict its own.
     StampIgnored => "stamp-ignored",
     /// A leader proposes writes before its mark is decided.

@@ -1,8 +1,8 @@
 //! The ledger: the structural votes of all nodes, as far as one node depends on them.
 //!
-//! Each node numbers its votes for structural entries. At its first promise of a boot, it declares a *blank*: that it
-//! has cast no vote between its last one and the present. Only a rolled-back node declares a blank that contains a
-//! vote. `docs/internals/rollbacks.md` has the proof that this reveals each lost split, transfer and change of members.
+//! Each node numbers its votes for structural entries. Before it first supports a leader in a boot, it declares a
+//! *blank*: that it has cast no such vote between its last one and the present. Only a rolled-back node declares a
+//! blank that contains a vote. `docs/internals/rollbacks.md` shows why that reveals each lost structural entry.
 
 use crate::codec_struct;
 use crate::durable::MAX_NONCES;
@@ -28,13 +28,15 @@ pub struct VoteRecord {
     pub last: u64,
     /// Its recent blanks, oldest first. Each excludes its start and includes its end.
     pub blanks: Vec<(u64, u64)>,
+    /// The time of its last vote or blank.
+    pub at: Wall,
 }
 
-codec_struct!(VoteRecord { node, last, blanks });
+codec_struct!(VoteRecord { node, last, blanks, at });
 
 impl VoteRecord {
     pub(crate) const fn new(node: NodeId) -> Self {
-        Self { node, last: 0, blanks: Vec::new() }
+        Self { node, last: 0, blanks: Vec::new(), at: Wall(0) }
     }
 
     /// Returns the highest number that the record covers. Of two records that do not conflict, the higher one is newer.
@@ -42,28 +44,30 @@ impl VoteRecord {
         self.blanks.last().map_or(0, |(_, end)| *end).max(self.last)
     }
 
-    /// Returns true if the node has made a promise after losing the last vote of `other`.
+    /// Returns true if a blank contains a vote that `other` shows: its last one, or the start of one of its blanks.
     pub(crate) fn denies(&self, other: &Self) -> bool {
-        self.blanks.iter().any(|(start, end)| *start < other.last && other.last <= *end)
+        let mut votes = other.blanks.iter().map(|(start, _)| *start).chain([other.last]);
+        self != other && votes.any(|vote| self.blanks.iter().any(|(start, end)| *start < vote && vote <= *end))
     }
 
-    pub(crate) fn add_vote(&mut self) {
-        self.last = self.end().saturating_add(1);
+    pub(crate) fn add_vote(&mut self, wall: Wall) {
+        (self.last, self.at) = (self.end().saturating_add(1), wall);
     }
 
     pub(crate) fn add_blank(&mut self, wall: Wall) {
         let blank = (self.last, self.present(wall));
         self.blanks.pop_if(|(start, _)| *start == blank.0);
         super::stored::push_bounded(&mut self.blanks, blank, MAX_NONCES);
+        self.at = wall;
     }
 
     /// Claims every vote that the node may have forgotten.
     pub(crate) fn claim_votes(&mut self, wall: Wall) {
-        self.last = self.present(wall);
+        (self.last, self.at) = (self.present(wall), wall);
     }
 
     fn present(&self, Wall(micros): Wall) -> u64 {
-        micros.saturating_mul(NUMBERS_PER_MICROSECOND).max(self.end().saturating_add(MIN_BLANK))
+        micros.saturating_mul(NUMBERS_PER_MICROSECOND).min(u64::MAX / 2).max(self.end().saturating_add(MIN_BLANK))
     }
 }
 
@@ -116,7 +120,7 @@ impl Ledger {
         self.version += 1;
         self.records.insert(record.node, (record, self.version));
         if self.records.len() > MAX_RECORDS {
-            let idlest = self.records().filter(|it| Some(it.node) != owner).min_by_key(|it| it.end());
+            let idlest = self.records().filter(|it| Some(it.node) != owner).min_by_key(|it| it.at);
             idlest.map(|it| it.node).and_then(|node| self.records.remove(&node));
         }
     }
@@ -145,7 +149,7 @@ mod tests {
     fn boot(record: &VoteRecord, second: u64, votes: usize) -> VoteRecord {
         let mut record = record.clone();
         record.add_blank(Wall(second * SECOND));
-        (0..votes).for_each(|_| record.add_vote());
+        (0..votes).for_each(|_| record.add_vote(record.at));
         record
     }
 
@@ -164,10 +168,11 @@ mod tests {
     fn a_blank_denies_lost_votes_but_not_lost_promises() {
         let snapshot = boot(&VoteRecord::new(NodeId(1)), 10, 1);
         let mut same_boot = snapshot.clone();
-        same_boot.add_vote();
+        same_boot.add_vote(Wall(15 * SECOND));
         let restored = boot(&boot(&snapshot, 30, 5), 40, 5);
         assert!(restored.denies(&same_boot) && restored.denies(&boot(&snapshot, 20, 1)));
         assert!(boot(&snapshot, 1, 0).denies(&same_boot), "within one boot, the clock does not matter");
+        assert!(restored.denies(&boot(&same_boot, 50, 1)), "the lost disk can return, and vote again");
         let promised = boot(&snapshot, 20, 0);
         assert!(!restored.denies(&promised) && !promised.denies(&restored));
     }

@@ -71,7 +71,7 @@ pub struct Lineage {
     pub(crate) restored_in: u64,
     pub(crate) sightings: Vec<Sighting>,
     pub(crate) losses: Vec<Loss>,
-    /// True if an operator has revived this restored node. It may then serve although it has lost structural votes.
+    /// True if an operator has let this restored node serve although it has lost structural votes.
     pub(crate) is_revived: Trailing<bool>,
 }
 
@@ -111,8 +111,8 @@ impl Lineage {
 
     /// Ends any hold, at an operator's request. The node continues as a restored node.
     pub fn revive(&mut self) {
+        self.is_revived.0 |= matches!(self.hold, Some(Hold::LostVote { .. }));
         self.resume();
-        self.is_revived.0 = true;
     }
 
     pub(crate) fn resume(&mut self) {

@@ -90,6 +90,7 @@ impl Node {
         if to.node != self.record.node {
             return;
         }
+        self.votes.is_in_use |= stamp.is_some();
         match self.replicas.get(&to.group) {
             Some(replica) if (replica.state.name == to).or_bug(Bug::IncarnationIgnored, || true) => {}
             Some(replica) if replica.state.name.incarnation < to.incarnation => {

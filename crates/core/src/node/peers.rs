@@ -49,7 +49,7 @@ impl Node {
         })
     }
 
-    fn shares_group(&self, node: NodeId) -> bool {
+    pub(super) fn shares_group(&self, node: NodeId) -> bool {
         self.members().any(|(member, _)| member.node == node)
     }
 
@@ -130,13 +130,7 @@ impl Node {
     fn check_histories(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
         let (own, from) = (self.hello(Some(hello.from)), hello.from);
         let has_marks = self.has_marks_with(from);
-        // If the ledgers conflict, the first message settles which side stops.
-        let has_conflict = self.votes.conflict_with(hello.votes());
-        let verdict = |witness, node| match Verdict::of(witness, node, has_marks) {
-            Verdict::RolledBack | Verdict::LateWitness if has_conflict => Verdict::Overtaken,
-            verdict => verdict,
-        };
-        let (on_peer, on_self) = (verdict(&own, hello), verdict(hello, &own));
+        let (on_peer, on_self) = (Verdict::of(&own, hello, has_marks), Verdict::of(hello, &own, has_marks));
         let has_peer_moved = self.lineage().sighting(from).is_none_or(|known| known.address != hello.address);
         // An original can be accused only of lacking a boot of its copy, at the copy's address. Such an accusation
         // comes from a copy of the cluster if the accuser contradicts this node's record too, or if only the accuser
@@ -154,6 +148,10 @@ impl Node {
             self.witness.note_conflict(conflict, self.now.instant);
             return Err(HelloError::Forked);
         }
+        // If the ledgers conflict, the first messages settle which side stops.
+        let has_conflict = self.votes.conflict_with(hello.votes());
+        let spare = |verdict: Verdict| if has_conflict && !verdict.admits() { Verdict::Overtaken } else { verdict };
+        let (on_peer, on_self) = (spare(on_peer), spare(on_self));
         self.hold_if_forgetful(from, hello.votes(), effects);
         if on_self == Verdict::RolledBack {
             self.hold(Hold::RolledBack { witness: from }, effects);

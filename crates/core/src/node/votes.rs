@@ -3,8 +3,8 @@
 //! ```text
 //! witness of a lost vote                      node that has accepted the voter's blank
 //!   | <--------------------------------- ledger |
-//!   | [not serving: it is held]                 |
-//!   | [serving] ledger, overruled ------------> |  [it is held]
+//!   | [no group can get a majority: it is held] |
+//!   | [a group serves] ledger, overruled -----> |  [it is held]
 //! ```
 //!
 //! The ledger covers everything that the node's state and messages depend on. Each connection therefore sends its
@@ -13,19 +13,24 @@
 use super::Node;
 use crate::durable::Write;
 use crate::effects::{ApplierTask, Apply, Effects, Outgoing};
+use crate::entry::EntryKind;
+use crate::group::Configuration;
 use crate::lineage::{Hold, Ledger, LedgerChanges, VoteRecord};
 use crate::message::PeerMessage;
 use crate::network::Channel;
 use crate::planted::{self, Bug, OrBug};
+use crate::replica::Replica;
 use crate::time::Now;
 use crate::types::{NodeId, WriteId};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The most significant thing that a node's replicas have done in the current batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Deed {
-    Promise,
+    /// A promise, or a vote for other entries than structural ones.
+    Support,
+    /// A vote for a structural entry.
     Vote,
 }
 
@@ -48,6 +53,10 @@ pub(super) struct Votes {
     /// True once this boot has declared its blank.
     has_begun: bool,
     pub(super) deed: Option<Deed>,
+    /// True if some group is known to have the feature level of the ledger. Older releases cannot read its records.
+    pub(super) is_in_use: bool,
+    /// The members of local groups that deny a vote of this ledger.
+    deniers: BTreeSet<NodeId>,
     /// The last batch with records from a peer.
     learned_in: WriteId,
     /// The last fsynced batch.
@@ -62,6 +71,8 @@ impl Votes {
         records.for_each(|record| ledger.insert(record, Some(node)));
         Self {
             own: ledger.get(node).cloned().unwrap_or(VoteRecord::new(node)),
+            is_in_use: ledger.version() > 0,
+            deniers: BTreeSet::new(),
             ledger: Arc::new(ledger),
             unsynced: VecDeque::new(),
             has_begun: false,
@@ -105,11 +116,12 @@ impl Votes {
         self.synced = self.synced.max(write);
     }
 
-    /// Keeps the store from getting a structural entry before the log has the votes that have decided it. A crash could
-    /// otherwise leave the entry without its evidence. Later work waits too, so that the order stays.
+    /// Keeps the store from getting a structural entry or a mark before the log has the records on which it depends. A
+    /// crash could otherwise leave the entry without them. Later work waits too, so that the order stays.
     pub(super) fn order_store_after_log(&mut self, effects: &mut Effects) {
         let has_structure = || {
-            effects.applies.iter().flat_map(|it| &it.entries).any(|(_, entry)| entry.kind.is_in_ledger())
+            let mut kinds = effects.applies.iter().flat_map(|it| &it.entries).map(|(_, entry)| entry.kind);
+            kinds.any(|kind| kind.is_in_ledger() || kind == EntryKind::Mark)
                 || effects.tasks.iter().any(|task| matches!(task, ApplierTask::StoreSnapshot { .. }))
         };
         let must_wait = (self.learned_in > self.synced && has_structure()).or_bug(Bug::StoreOvertakesVotes, || false);
@@ -133,6 +145,11 @@ impl Node {
     #[must_use]
     pub fn ledger(&self) -> &Arc<Ledger> {
         &self.votes.ledger
+    }
+
+    /// Returns the decided entries that wait for the ledger's fsync before they go to the applier.
+    pub fn withheld_applies(&self) -> impl Iterator<Item = &Apply> {
+        self.votes.withheld.iter().flat_map(|it| &it.applies)
     }
 
     /// Adds the changes of a peer's ledger. If the result is false, the I/O layer must close the connection and deliver
@@ -161,12 +178,13 @@ impl Node {
         }
         if !records.is_empty() {
             effects.writes.push(Write::Votes { records });
-            votes.learned_in = self.next_write;
+            (votes.learned_in, votes.is_in_use) = (self.next_write, true);
         }
+        votes.deniers.remove(&from);
         true
     }
 
-    /// Stops this node, or makes the peer stop. The new history continues, unless the old one is still serving.
+    /// Stops this node or the peer, if that is due. The new history continues, unless the old one serves too.
     fn settle_conflict(&mut self, from: NodeId, changes: &LedgerChanges, effects: &mut Effects) {
         let overruled = self.votes.denying(&changes.records).find(|node| changes.overruled == Some(*node));
         if let Some(node) = overruled {
@@ -175,7 +193,7 @@ impl Node {
         if let Some(node) = self.votes.denied_by(&changes.records) {
             self.witness.lineage.record_loss(node, self.now.wall);
             if !self.is_serving().or_bug(Bug::IdleWitnessOverrules, || true) {
-                return self.hold(Hold::LateWitness { node }, effects);
+                return self.note_denier(from, node, effects);
             }
             Arc::make_mut(&mut self.votes.ledger).overrule(node);
         }
@@ -184,10 +202,31 @@ impl Node {
         effects.messages.push(Outgoing { to: from, address: None, channel: Channel::Control, message });
     }
 
-    /// Returns true if a local group has had a quorum within the last election timeout.
+    /// Records that `peer` denies a vote of `node`. Holds this node once none of its groups can get a majority. Until
+    /// then it may belong to the larger part of a cluster that is still starting.
+    fn note_denier(&mut self, peer: NodeId, node: NodeId, effects: &mut Effects) {
+        if self.shares_group(peer) {
+            self.votes.deniers.insert(peer);
+        }
+        let lacks_majority = |(_, group): (_, &Configuration)| {
+            group.voters().filter(|voter| !self.votes.deniers.contains(&voter.node)).count() < group.majority()
+        };
+        if self.replicated_groups().all(lacks_majority).or_bug(Bug::StartingWitnessHeld, || true) {
+            self.hold(Hold::LateWitness { node }, effects);
+        }
+    }
+
+    /// Returns true if a replicated group has had a quorum within the last election timeout.
     fn is_serving(&self) -> bool {
         let timeout = self.network.round_trips.longest_timeout(self.config.election_max);
-        self.memberships().filter_map(|it| it.state.read_gate.fresh()).any(|at| self.now.instant.since(at) < timeout)
+        let mut fresh = self.replicated_groups().filter_map(|(replica, _)| replica.state.read_gate.fresh());
+        fresh.any(|at| self.now.instant.since(at) < timeout)
+    }
+
+    /// Returns the local groups that need another node for a majority.
+    fn replicated_groups(&self) -> impl Iterator<Item = (&Replica, &Configuration)> {
+        let groups = self.memberships().filter_map(|replica| Some((replica, replica.state.configuration.as_ref()?)));
+        groups.filter(|(_, group)| group.majority() > 1)
     }
 
     /// Holds this node if `witness` knows a structural vote that the node has lost. Returns true if so.
@@ -204,14 +243,15 @@ impl Node {
     /// Adds this node's record to the batch that holds its promise or vote.
     pub(super) fn write_deed(&mut self, effects: &mut Effects) {
         let votes = &mut self.votes;
-        let Some(deed) = votes.deed.take().filter(|deed| *deed == Deed::Vote || !votes.has_begun) else { return };
+        let needs_blank = !votes.has_begun && !planted::on(Bug::BlankOnlyWithVote);
+        let Some(deed) = votes.deed.take().filter(|deed| *deed == Deed::Vote || needs_blank) else { return };
         match std::mem::replace(&mut votes.has_begun, true) {
             true => {}
             false if self.witness.lineage.is_revived.0 => votes.own.claim_votes(self.now.wall),
             false => votes.own.add_blank(self.now.wall),
         }
         if deed == Deed::Vote {
-            votes.own.add_vote();
+            votes.own.add_vote(self.now.wall);
         }
         effects.writes.push(Write::Votes { records: vec![votes.own.clone()] });
         votes.unsynced.push_back((self.next_write, votes.own.clone()));

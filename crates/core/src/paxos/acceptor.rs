@@ -96,6 +96,7 @@ impl Replica {
         if ballot == self.state.promised && self.state.cursor.ballot == ballot && ballot.node == from.node {
             // The candidate has repeated its `Prepare` for the promised ballot. Resend the promise, which may have been
             // lost.
+            self.state.note_deed(Deed::Support, cx);
             self.state.unsynced.push_back((cx.write, Unsynced::Promise(from, ballot)));
             return;
         }
@@ -272,9 +273,7 @@ impl ReplicaState {
         assert!(ballot > self.promised, "the promised ballot never decreases (invariant I3)");
         self.promised = ballot;
         cx.heartbeats.on_promise();
-        if !planted::on(Bug::PromiseWithoutBlank) {
-            self.note_deed(Deed::Promise, cx);
-        }
+        self.note_deed(Deed::Support, cx);
         // A pending acknowledgement of the old ballot must not be sent under the new one.
         self.pending_ack = None;
         self.failed_elections = self.failed_elections.saturating_add(1);
@@ -282,9 +281,9 @@ impl ReplicaState {
         self.reset_cursor(cx);
     }
 
-    /// Has the node's ledger record a promise or a structural vote. Older releases could not read such a log.
+    /// Has the node's ledger record a promise or a vote, if the feature level allows that.
     fn note_deed(&self, deed: Deed, cx: &mut Context<'_>) {
-        if self.stamp().is_some() {
+        if cx.has_ledger || self.stamp().is_some() {
             *cx.deed = Some(deed).max(*cx.deed);
         }
     }
@@ -397,9 +396,8 @@ impl ReplicaState {
         // therefore use the disk reserve.
         let fits = entries.iter().all(|entry| cx.disk_space.admits(entry)).or_bug(Bug::ReserveNotUsed, || true);
         cx.effects.uses_reserve |= !fits;
-        if entries.iter().any(|entry| entry.kind.is_in_ledger()) {
-            self.note_deed(Deed::Vote, cx);
-        }
+        let is_structural = entries.iter().any(|entry| entry.kind.is_in_ledger());
+        self.note_deed(if is_structural { Deed::Vote } else { Deed::Support }, cx);
         cx.write(Write::Accept { group: self.name.group, ballot, first, entries });
         self.unsynced.push_back((cx.write, Unsynced::Stream(ballot, self.cursor.through)));
         if planted::on(Bug::AcceptBeforeSync) {

@@ -53,6 +53,8 @@ pub(crate) struct Context<'a> {
     pub(crate) restored: &'a BTreeSet<NodeId>,
     /// The promise or vote of this batch that the node's ledger must record.
     pub(crate) deed: &'a mut Option<Deed>,
+    /// True if the node keeps its ledger even for replicas that do not know their group's feature level yet.
+    pub(crate) has_ledger: bool,
     /// The records of the nodes that this node has met or fenced.
     pub(crate) peers: &'a BTreeMap<NodeId, PeerRecord>,
     /// The other replicas of this node.

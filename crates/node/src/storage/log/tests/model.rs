@@ -4,6 +4,7 @@ use super::*;
 use proptest::prelude::*;
 use scatter_core::durable::{RecoveredReplica, Tombstone};
 use scatter_core::lineage::VoteRecord;
+use scatter_core::time::Wall;
 use std::collections::BTreeMap;
 
 /// The expected log state, kept in plain maps.
@@ -158,7 +159,7 @@ fn writes_of(kind: Kind, model: &Model, incarnation: &mut u64) -> Vec<Write> {
     match kind {
         Kind::Node(boot) => writes.push(node(boot)),
         Kind::Peer(id, boot) => {
-            let record = VoteRecord { node: NodeId(id), last: boot.saturating_add(1), blanks: Vec::new() };
+            let record = VoteRecord { node: NodeId(id), last: boot.saturating_add(1), blanks: Vec::new(), at: Wall(0) };
             writes.extend([peer(id, boot), Write::Votes { records: vec![record] }]);
         }
         Kind::Create(group, after) => writes.push(create(group, next(), after)),
