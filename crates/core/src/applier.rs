@@ -292,7 +292,7 @@ impl<S: Store> Applier<S> {
 /// For an `Input::Merged`, returns the replica of the absorbed group, and the group that absorbed it.
 fn merger_of(input: &Input) -> Option<(ReplicaName, MergeTarget)> {
     match input {
-        &Input::Merged { source, into, at, revision } => Some((source, MergeTarget { into, at, revision })),
+        Input::Merged { source, into, at } => Some((*source, MergeTarget { into: *into, at: *at })),
         _ => None,
     }
 }

@@ -4,15 +4,13 @@
 //! order, and reports `Synced(id)` after the fsync. A failed fsync ends the process, because the disk's contents are
 //! then unknown.
 
-use crate::codec::{Decode, DecodeError, Encode};
 use crate::entry::Entry;
 use crate::group::Configuration;
 use crate::lineage::VoteRecord;
 use crate::node::StateMachines;
 use crate::time::LogTime;
-use crate::types::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version};
+use crate::types::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use crate::{codec_enum, codec_struct};
-use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The last known boot of a peer, used to detect a rolled-back or cloned disk.
@@ -226,41 +224,9 @@ pub struct MergeTarget {
     pub into: GroupId,
     /// The slot at which the merge was decided, in the log of the group that took over the range.
     pub at: Slot,
-    /// The merged group's revision at its seal. It is `None` for a recovery, and for a merge below
-    /// [`crate::types::FeatureLevel::HISTORY`].
-    pub revision: Option<Version>,
 }
 
-/// Takes the place of the slot in the long form of a [`MergeTarget`]. No merge has this slot.
-const LONG_FORM: Slot = Slot(0);
-
-impl MergeTarget {
-    fn has_long_form(&self) -> bool {
-        self.revision.is_some() || self.at == LONG_FORM
-    }
-}
-
-impl Encode for MergeTarget {
-    fn encode(&self, out: &mut BytesMut) {
-        self.into.encode(out);
-        if self.has_long_form() {
-            (LONG_FORM, self.revision).encode(out);
-        }
-        self.at.encode(out);
-    }
-}
-
-impl Decode for MergeTarget {
-    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        let (into, at) = Decode::decode(from)?;
-        if at != LONG_FORM {
-            return Ok(Self { into, at, revision: None });
-        }
-        let (revision, at) = Decode::decode(from)?;
-        let merger = Self { into, at, revision };
-        if merger.has_long_form() { Ok(merger) } else { Err(DecodeError::Invalid("a merge that needs no long form")) }
-    }
-}
+codec_struct!(MergeTarget { into, at });
 
 /// The durable record of a deleted replica.
 #[derive(Clone, PartialEq, Eq, Debug)]

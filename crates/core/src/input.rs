@@ -156,6 +156,8 @@ pub enum Input {
         child: ReplicaName,
         /// The node that leads the child's first ballot.
         leader: NodeId,
+        /// The parent and the slot of its split. It is `None` for a recovery, and for a group without history marks.
+        split: Option<(GroupId, Slot)>,
         /// The child's state.
         report: ApplyReport,
     },
@@ -167,8 +169,6 @@ pub enum Input {
         into: GroupId,
         /// The slot at which the merge was decided, in the log of the group that took over the range.
         at: Slot,
-        /// See [`crate::durable::MergeTarget::revision`].
-        revision: Option<Version>,
     },
     /// The data store is durable up to this slot.
     Flushed {

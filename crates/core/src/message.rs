@@ -6,7 +6,7 @@
 mod legacy;
 
 use crate::codec::{Decode, DecodeError, Encode};
-use crate::durable::{Binding, MergeTarget, PeerRecord};
+use crate::durable::{Binding, PeerRecord};
 use crate::entry::{DiskSpace, Entry};
 use crate::group::Configuration;
 use crate::heartbeats::HeartbeatGroup;
@@ -387,8 +387,10 @@ pub enum PeerMessage {
     Gone {
         /// The recipient.
         to: ReplicaName,
-        /// The merge.
-        merger: MergeTarget,
+        /// The merge target.
+        into: GroupId,
+        /// The slot at which the merge was decided, in the log of the group that took over the range.
+        at: Slot,
     },
     /// Proposes a set of groups whose heartbeats are coalesced ([`crate::heartbeats`]).
     HeartbeatSet {
@@ -455,7 +457,7 @@ codec_enum!(PeerMessage {
     2 => Bind { binding },
     3 => Bound { binding },
     4 => Group { envelope },
-    5 => Gone { to, merger },
+    5 => Gone { to, into, at },
     6 => Gossip { datagram },
     7 => HeartbeatSet { proposal, groups },
     8 => HeartbeatSetAck { proposal, generation, without },

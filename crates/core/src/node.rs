@@ -31,7 +31,6 @@ use crate::network::{Network, RoundTrips, Traffic};
 use crate::ops::Pending;
 use crate::ops::neighbour_probes::Probing;
 use crate::paxos::catch_up::CopySpace;
-use crate::paxos::descendants::KnownSplits;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
 use crate::policy::GroupLoad;
@@ -141,7 +140,6 @@ pub struct Node {
     votes: Votes,
     /// Replicas are boxed, because each is moved out of the map while it handles an input.
     pub(crate) replicas: BTreeMap<GroupId, Box<Replica>>,
-    known_splits: KnownSplits,
     tombstones: Tombstones,
     pub(crate) rng: Rng,
     pub(crate) bootstrap: Bootstrap,
@@ -380,10 +378,10 @@ impl Node {
                     }
                 });
             }
-            Input::ChildCreated { child, leader, report } => self.on_child_created(now, child, leader, report, effects),
-            Input::Merged { source, into, at, revision } => {
-                self.on_merged(now, source, MergeTarget { into, at, revision }, effects);
+            Input::ChildCreated { child, leader, split, report } => {
+                self.on_child_created(now, child, leader, split, report, effects);
             }
+            Input::Merged { source, into, at } => self.on_merged(now, source, MergeTarget { into, at }, effects),
             Input::Reshape { request, group, operation: order, range_version, source } => {
                 self.leader_request(now, group, request, effects, |leading, cx| {
                     leading.on_admin_operation(request, order, (range_version, source), cx);
@@ -548,9 +546,7 @@ impl Node {
             network: &mut self.network,
             restored: &self.witness.restored,
             deed: &mut self.votes.deed,
-            peers: &self.peers,
             local_replicas: &self.replicas,
-            known_splits: &mut self.known_splits,
             tombstones: &self.tombstones,
             invitations: &mut self.invitations,
             probing: &mut self.probing,

@@ -220,80 +220,16 @@ bugs! {
     OlderHistoryWins => "older-history-wins",
     /// A leader adopts entries that were proposed before the last mark in its log.
     AdoptsStaleEntries => "adopts-stale-entries",
-    /// A group that a lost history has split off finds a majority beside its parent.
-    LostChildServes => "lost-child-serves",
     /// A leader counts the acknowledgement of a witness that has another entry in the slot of its mark.
     WitnessAckCounts => "witness-ack-counts",
     /// A leader adopts any write whose ballot is at least that of the last mark before it.
     AdoptsByBallot => "adopts-by-ballot",
-    /// A group remembers only its parent, so the child of a lost child finds a majority.
-    LostGrandchildServes => "lost-grandchild-serves",
-    /// A replica of a group that a lost history has split off stays on its node.
-    LostChildKept => "lost-child-kept",
-    /// A replica accepts an entry that the split of a local descendant excludes.
-    ExcludedMarkAccepted => "excluded-mark-accepted",
-    /// A leader proposes an entry that the split of a local descendant excludes.
-    ExcludedMarkProposed => "excluded-mark-proposed",
-    /// A replica still acknowledges an accepted entry after the split of a local descendant has excluded it.
-    ExcludedMarkAcknowledged => "excluded-mark-acknowledged",
-    /// A replica learns of a decided entry that the split of a local descendant excludes.
-    DecidedMarkUndoesSplit => "decided-mark-undoes-split",
-    /// A node continues after a snapshot whose history lacks the split of a local descendant.
-    SnapshotUndoesSplit => "snapshot-undoes-split",
-    /// A node whose replica can never catch up because of a lost split stays active.
-    LostChildNotHeld => "lost-child-not-held",
-    /// A restarted node assumes that its replicas have not voted in the descendants of a split.
-    RestartForgetsSplits => "restart-forgets-splits",
-    /// A replica votes while a local ancestor is deciding an entry that its split excludes.
-    ChildIgnoresAcceptedMark => "child-ignores-accepted-mark",
-    /// A replica votes during the lease of an ancestor's leader whose mark its split excludes.
-    ChildIgnoresLease => "child-ignores-lease",
-    /// A replica does not vote until a local ancestor has replaced the mark of an outvoted leader.
-    ChildAwaitsOutvotedMark => "child-awaits-outvoted-mark",
-    /// An unsafe recovery cannot adopt a mark that the split of a local descendant excludes.
-    SplitStopsRecovery => "split-stops-recovery",
-    /// A split does not exclude an ordinary entry in the slot of its last mark.
-    TailReplacesMark => "tail-replaces-mark",
-    /// A split does not exclude an ordinary entry in its own slot.
-    TailReplacesSplit => "tail-replaces-split",
-    /// A replica follows a peer that has decided an ordinary entry in place of a known split's last mark.
-    DecidedTailAdmitted => "decided-tail-admitted",
-    /// A ReadIndex reply decides entries that the split of a local descendant excludes.
-    ReadIndexUndoesSplit => "read-index-undoes-split",
-    /// A survivor that has fenced the lost voters rejects adopted entries until it sees the recovery's mark.
-    SplitStopsFencedSurvivor => "split-stops-fenced-survivor",
-    /// A survivor that has logged a recovery's mark ignores its leader because of a known split.
-    SplitStopsLoggedRecovery => "split-stops-logged-recovery",
-    /// A true child is deleted when a recovery of its parent decides an outvoted mark.
-    RecoveryDeletesChild => "recovery-deletes-child",
     /// A replica stores decided entries of a lost history if their sender has no stamp.
     LostLogContinued => "lost-log-continued",
-    /// A replica is deleted for a merge that its local target contradicts.
-    LostMergeDeletes => "lost-merge-deletes",
-    /// `Gone` deletes a replica that has applied writes after the revision of the reported seal.
-    LostGoneDeletesWrites => "lost-gone-deletes-writes",
-    /// A snapshot is installed although a group that it has absorbed has later writes on this node.
-    LostTargetInstalled => "lost-target-installed",
-    /// A replica is deleted for a merge although it is not sealed and has an active leader.
-    LostMergeEndsService => "lost-merge-ends-service",
-    /// The tombstones of a lost history confirm a replica's removal.
-    LostRemovalCounts => "lost-removal-counts",
-    /// A source gives up a range for a commit that its local target contradicts.
-    LostCommitDropsRange => "lost-commit-drops-range",
-    /// A source ends its seal for an abort that its local target has not applied.
-    LostAbortUnseals => "lost-abort-unseals",
-    /// A source repeats its yes vote after it has proposed the transfer's outcome.
-    VoteOutlivesAbort => "vote-outlives-abort",
-    /// A target commits although the source has sealed another range under the same operation ID.
-    LostSealCounts => "lost-seal-counts",
     /// A leader that adopts the rise to the level with marks lets the record of gaps begin before its own election.
     AdoptedRiseKeepsClock => "adopted-rise-keeps-clock",
     /// A leader does not repeat a rise to the level with marks that an adopted range transfer brings.
     TransferredRiseKeepsClock => "transferred-rise-keeps-clock",
-    /// A replica compares a merge's seal revision with a revision from before its last writes.
-    LostGoneIgnoresWrites => "lost-gone-ignores-writes",
-    /// A replica counts as merged although its group still decides entries.
-    LostMergeRemembered => "lost-merge-remembered",
     LostIndexShared => "lost-index-shared" in protocol,
     /// A watch resumes from a revision that its group has skipped.
     GapIgnored => "gap-ignored",

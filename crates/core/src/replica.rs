@@ -22,7 +22,6 @@ use crate::durable::MergeTarget;
 use crate::effects::{Apply, Refused, Reply};
 use crate::entry::{DiskSpace, Entry, EntryKind};
 use crate::group::Configuration;
-use crate::history::Stamp;
 use crate::input::ApplyReport;
 use crate::message::{Ack, Message};
 use crate::ops::recovery::Recovery;
@@ -107,13 +106,7 @@ impl Replica {
     }
 
     /// Dispatches a message. The node has already checked the sender and the recipient.
-    pub(crate) fn on_message(
-        &mut self,
-        from: ReplicaName,
-        stamp: Option<Stamp>,
-        message: Message,
-        cx: &mut Context<'_>,
-    ) {
+    pub(crate) fn on_message(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
         if let Role::Merged(_) = &self.role {
             return self.answer_merged(from, message, cx);
         }
@@ -175,9 +168,7 @@ impl Replica {
             }
             Message::TransferLeader { ticket } => self.on_transfer_leader(from, ticket, cx),
             Message::AskMembership { configuration } => self.on_ask_membership(from, configuration, cx),
-            Message::Membership { configuration } => {
-                self.on_membership(from, configuration, self.trusts_removal(stamp, cx), cx);
-            }
+            Message::Membership { configuration } => self.on_membership(from, configuration, cx),
             Message::Merged { decided } => self.state.on_merged_away(from, decided, cx),
             Message::ReadIndex { ballot, number: freshness_request, reads } => {
                 self.if_leading(|leading| leading.on_read_index(from, ballot, freshness_request, reads))
@@ -224,9 +215,6 @@ impl Replica {
             }
             self.state.decided = slot;
             self.state.ballots_without_decision = 0;
-            if (self.is_leader() || self.followed_leader().is_some()).or_bug(Bug::LostMergeRemembered, || false) {
-                self.state.forget_reports();
-            }
         }
         self.state.cursor.through = self.state.cursor.through.max(self.state.decided);
         self.apply_decided(cx);
@@ -334,9 +322,6 @@ impl Replica {
 
     /// Runs the timers that are due.
     pub(crate) fn on_tick(&mut self, cx: &mut Context<'_>) {
-        if self.state.is_superseded_by_ancestor(cx) {
-            return self.on_left_out(cx);
-        }
         self.state.tick_fetch(self.followed_leader(), cx);
         self.tick_stalled(cx);
         self.tick_rebuild(cx);

@@ -222,7 +222,7 @@ fn peer_message() -> impl Strategy<Value = PeerMessage> {
         1 => binding().prop_map(|binding| PeerMessage::Bind { binding }),
         1 => binding().prop_map(|binding| PeerMessage::Bound { binding }),
         8 => between_groups::envelope().prop_map(|envelope| PeerMessage::Group { envelope }),
-        1 => (name(), merger()).prop_map(|(to, merger)| PeerMessage::Gone { to, merger }),
+        1 => (name(), merger()).prop_map(|(to, MergeTarget { into, at })| PeerMessage::Gone { to, into, at }),
         2 => heartbeat_message(),
     ]
 }
@@ -256,11 +256,7 @@ fn heartbeat_message() -> impl Strategy<Value = PeerMessage> {
 }
 
 fn merger() -> impl Strategy<Value = MergeTarget> {
-    (any::<u64>(), slot(), any::<Option<u64>>()).prop_map(|(into, at, revision)| MergeTarget {
-        into: GroupId(into),
-        at,
-        revision: revision.map(Version),
-    })
+    (any::<u64>(), slot()).prop_map(|(into, at)| MergeTarget { into: GroupId(into), at })
 }
 
 fn tombstone() -> impl Strategy<Value = Tombstone> {
@@ -577,10 +573,4 @@ fn invalid_configuration_is_rejected() {
     assert!(rejected(vec![member(1, Role::Voter), member(1, Role::Learner)]), "duplicate node");
     assert!(rejected((0..65).map(|node| member(node, Role::Voter)).collect()), "too many members");
     assert!(!rejected(vec![member(1, Role::Voter), member(2, Role::Learner)]));
-}
-
-#[test]
-fn merge_without_a_seal_revision_keeps_the_encoding_of_level_9() {
-    let merger = MergeTarget { into: GroupId(7), at: Slot(9), revision: None };
-    assert_eq!(merger.to_bytes(), (merger.into, merger.at).to_bytes());
 }

@@ -5,7 +5,7 @@ use super::Applier;
 use super::output::{AppliedEntry, ApplyOutput, RequestOutcome, report};
 use crate::command::{CommandOutcome, Outcome};
 use crate::effects::Apply;
-use crate::entry::{Entry, EntryKind};
+use crate::entry::Entry;
 use crate::input::Input;
 use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
@@ -69,12 +69,6 @@ impl<S: Store> Applier<S> {
         let queue = self.queues.entry(apply.group).or_default();
         let last = queue.entries.back().map_or(applied, |(slot, _)| *slot);
         for (slot, entry) in apply.entries.iter().filter(|(slot, _)| *slot > last) {
-            // A report from a lost history can have caused the waiver. The node repeats a true one when it is needed.
-            if matches!(entry.kind, EntryKind::TransferBegin | EntryKind::TransferDecide)
-                && machine.state().has_history()
-            {
-                self.imports_waived.remove(&apply.group);
-            }
             queue.bytes += entry.weight();
             queue.entries.push_back((*slot, entry.clone()));
         }

@@ -112,24 +112,13 @@ impl<S: Store> Applier<S> {
     /// removes them, so they are left over if `target` skipped that entry by installing a snapshot.
     fn remove_absorbed(&mut self, target: GroupId, output: &mut ApplyOutput) -> Result<(), StoreError> {
         let absorbed = self.state(target).map(|state| state.absorbed.clone()).unwrap_or_default();
-        for (source, _) in absorbed {
-            if let Some(merger) = self.state(target).and_then(|state| state.merge_of(source))
-                && self.machines.get(&source).is_some_and(|machine| !self.has_unimported_range(machine))
-                // A source that had to wait for an import can have taken writes since the snapshot was installed.
-                && !self.has_outlived(source, merger)
-            {
-                self.schedule_removal(source, merger);
+        for (source, at) in absorbed {
+            if self.machines.get(&source).is_some_and(|machine| !self.has_unimported_range(machine)) {
+                self.schedule_removal(source, MergeTarget { into: target, at });
                 self.remove_scheduled(output)?;
             }
         }
         Ok(())
-    }
-
-    /// Returns true if the local state machine of `source` shows that its merge belongs to a lost history.
-    pub(super) fn has_outlived(&self, source: GroupId, merger: MergeTarget) -> bool {
-        self.state(source)
-            .is_some_and(|state| state.has_outlived(merger, state.revision))
-            .or_bug(Bug::LostTargetInstalled, || false)
     }
 
     fn remove_scheduled(&mut self, output: &mut ApplyOutput) -> Result<(), StoreError> {
@@ -138,8 +127,7 @@ impl<S: Store> Applier<S> {
                 let source = machine.name();
                 machine.destroy_merged(merger)?;
                 output.moved.push(group);
-                let MergeTarget { into, at, revision } = merger;
-                output.inputs.push(Input::Merged { source, into, at, revision });
+                output.inputs.push(Input::Merged { source, into: merger.into, at: merger.at });
             }
             if !self.machines.contains_key(&merger.into) {
                 // This node has no replica of the group that absorbed `group`, so the log of `group` is deleted

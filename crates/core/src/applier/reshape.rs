@@ -104,8 +104,7 @@ impl<S: Store> Applier<S> {
             if source_removed {
                 self.drop_machine(name.group);
                 output.moved.push(name.group);
-                let revision = self.state(group).and_then(|state| state.history.seal_of(name.group));
-                output.inputs.push(Input::Merged { source: name, into: group, at: slot, revision });
+                output.inputs.push(Input::Merged { source: name, into: group, at: slot });
             } else {
                 self.machines.insert(name.group, source);
             }
@@ -116,7 +115,8 @@ impl<S: Store> Applier<S> {
             // The entry has created the new group's state locally, so abandon any snapshot of that group that is still
             // being received.
             self.sinks.drop_sink(child.group);
-            output.inputs.push(Input::ChildCreated { child, leader, report: report(&created) });
+            let split = (entry.kind == EntryKind::Split && created.state().has_history()).then_some((group, slot));
+            output.inputs.push(Input::ChildCreated { child, leader, split, report: report(&created) });
             output.moved.push(child.group);
             self.awaiting_creation.remove(&child.group);
             self.machines.insert(child.group, created);
@@ -127,7 +127,7 @@ impl<S: Store> Applier<S> {
     fn remove_recovered(&mut self, group: GroupId, slot: Slot, entry: &Entry) {
         let Ok(recover) = Recover::from_all(entry.body.clone()) else { return };
         if self.state(group).is_some_and(|state| state.range_changed_at == slot) {
-            self.schedule_removal(group, MergeTarget { into: recover.child, at: Slot(1), revision: None });
+            self.schedule_removal(group, MergeTarget { into: recover.child, at: Slot(1) });
         }
     }
 

@@ -229,10 +229,6 @@ impl<S: Store> Applier<S> {
             let awaits = Some(operation.coordinator);
             return Ok(Some(Input::SnapshotStored { group, snapshot, cursor: None, awaits }));
         }
-        if self.has_lost_merge(group) {
-            self.sinks.drop_sink(group);
-            return Ok(Some(rejected));
-        }
         match added {
             Ok(is_last) if !is_last.or_bug(Bug::SnapshotNotAtomic, || true) => {
                 let cursor = Some(chunk.after.clone());
@@ -295,15 +291,6 @@ impl<S: Store> Applier<S> {
         self.cuts.on_installed(group, |other| self.machines.contains_key(other));
         self.report_installed(group, output);
         Ok(true)
-    }
-
-    /// Returns true if a group's incoming snapshot has absorbed a local group in a lost history. Installing the
-    /// snapshot would replace that group's writes.
-    fn has_lost_merge(&self, group: GroupId) -> bool {
-        self.sinks.active.get(&group).and_then(SnapshotSink::state).is_some_and(|state| {
-            let is_lost = |source| state.merge_of(source).is_some_and(|merger| self.has_outlived(source, merger));
-            state.absorbed.iter().any(|(source, _)| is_lost(*source))
-        })
     }
 
     /// Returns true if the target group of the range transfer `operation` has a replica on this node that has yet to

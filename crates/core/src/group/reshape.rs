@@ -229,8 +229,7 @@ impl<S: Store> StateMachine<S> {
             let kept = ReplicaMeta { tablets: tablets.clone(), ..self.meta() }.pieces();
             let changing = [(self.name().group, Some(&kept)), (transfer.source, None)];
             release(self.store(), batch, &source.meta().pieces(), &changing)?;
-            let revision = self.state().history.seal_of(transfer.source);
-            let merger = MergeTarget { into: operation.coordinator, at: self.state().applied, revision };
+            let merger = MergeTarget { into: operation.coordinator, at: self.state().applied };
             batch.put(&layout::merge_marker(transfer.source), &merge_marker(source.name(), merger));
         } else {
             let mut meta = source.meta();

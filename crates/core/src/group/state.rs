@@ -6,7 +6,6 @@
 pub use scatter_protocol::group::{Configuration, Descriptor, Link, MAX_MEMBERS, Member, Role};
 
 use super::TabletMap;
-use crate::durable::MergeTarget;
 use crate::history::History;
 use crate::ops::{Import, OutboxItem, Pending, RecoveryRecord};
 use crate::planted::{Bug, OrBug};
@@ -167,27 +166,6 @@ impl GroupState {
     #[must_use]
     pub fn sealed(&self) -> Option<&KeyRange> {
         self.pending.as_ref().and_then(Pending::sealed)
-    }
-
-    /// Returns the merge or recovery by which this group has absorbed `source`.
-    pub(crate) fn merge_of(&self, source: GroupId) -> Option<MergeTarget> {
-        let (_, at) = self.absorbed.iter().find(|(group, _)| *group == source)?;
-        Some(MergeTarget { into: self.group, at: *at, revision: self.history.seal_of(source) })
-    }
-
-    /// Returns the group's revision at its seal, if it is sealed for a merge.
-    pub(crate) fn merge_seal(&self) -> Option<Version> {
-        let Some(Pending::Source { transfer, sealed_range, .. }) = &self.pending else { return None };
-        transfer.merge.then_some(sealed_range.revision)
-    }
-
-    /// Returns true if this group can have writes that a reported merge did not move. Revisions never fall and a true
-    /// merge's seal is final, so such a merge belongs to a lost history. `revision` is the group's current revision,
-    /// which a shared copy of this state lacks.
-    pub(crate) fn has_outlived(&self, merger: MergeTarget, revision: Version) -> bool {
-        // An unsafe recovery decides its mark without a majority, so it can raise the revision after a true merge.
-        !self.history.marks.last().is_recovery
-            && merger.revision.is_some_and(|sealed| self.merge_seal().unwrap_or(revision) > sealed)
     }
 
     /// Returns true if the group owns the position with these bytes, and has not sealed it.

@@ -44,15 +44,6 @@ pub struct Stamp {
 
 codec_struct!(Stamp { decided, mark });
 
-impl Stamp {
-    /// Returns true if no log that has this stamp, or has had it, can contain `mark`. The marks of an unsafe recovery
-    /// are not compared.
-    pub(crate) fn excludes(self, mark: Mark) -> bool {
-        let is_earlier = mark.slot < self.mark.slot && mark.round < self.mark.round;
-        mark.slot <= self.decided && mark != self.mark && !is_earlier && !mark.is_recovery && !self.mark.is_recovery
-    }
-}
-
 /// The last marks of a decided log, oldest first.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Marks {
@@ -135,7 +126,6 @@ mod tests {
             let log = extended(&[], &are_marks, 1);
             let prefix = &log[..cut.index(log.len() + 1)];
             prop_assert!(!sees_contradiction(&log, prefix) && !sees_contradiction(prefix, &log));
-            prop_assert!(!summary(&log).0.list.into_iter().any(|mark| summary(prefix).1.excludes(mark)));
         }
 
         #[test]
@@ -148,7 +138,6 @@ mod tests {
             let old = extended(&common, &[&[false][..], &lost].concat(), 1_000);
             let new = extended(&common, &[&[true][..], &later].concat(), 2_000);
             prop_assert!(sees_contradiction(&old, &new) || sees_contradiction(&new, &old));
-            prop_assert!(summary(&new).0.list.into_iter().any(|mark| summary(&old).1.excludes(mark)));
             prop_assert!(summary(&new).1.mark.supersedes(summary(&old).1.mark));
         }
     }

@@ -1,6 +1,7 @@
 //! Delivers messages from peers to the right replica, and replies for replicas that this node does not host.
 
 use super::Node;
+use crate::durable::MergeTarget;
 use crate::effects::{Effects, Outgoing};
 use crate::heartbeats::{NodeHeartbeat, NodeHeartbeatAck};
 use crate::message::{Envelope, Message, PeerMessage};
@@ -17,7 +18,9 @@ impl Node {
             PeerMessage::Bind { binding } => self.on_bind(from, binding, effects),
             PeerMessage::Bound { binding } => self.on_bound(from, &binding, effects),
             PeerMessage::Group { envelope } => self.on_group_envelope(now, from, envelope, effects),
-            PeerMessage::Gone { to, merger } if to.node == self.record.node => self.on_gone(now, to, merger, effects),
+            PeerMessage::Gone { to, into, at } if to.node == self.record.node => {
+                self.on_gone(now, to, MergeTarget { into, at }, effects);
+            }
             PeerMessage::Gone { .. } | PeerMessage::Gossip { .. } | PeerMessage::Ledger { .. } => {}
             PeerMessage::Progress { progress } => self.note_progress(from, progress),
             PeerMessage::HeartbeatSet { proposal, groups } => {
@@ -128,7 +131,7 @@ impl Node {
         }
         self.with_replica(now, to.group, effects, |replica, cx| {
             if replica.state.admits(from, stamp, &message, cx) {
-                replica.on_message(from, stamp, message, cx);
+                replica.on_message(from, message, cx);
             }
         });
     }

@@ -22,6 +22,7 @@ impl Node {
         now: Now,
         child: ReplicaName,
         leader: NodeId,
+        split: Option<(GroupId, Slot)>,
         report: ApplyReport,
         effects: &mut Effects,
     ) {
@@ -47,8 +48,8 @@ impl Node {
                 replica.state.unsynced.push_back((self.next_write, Unsynced::Created));
                 self.replicas.insert(child.group, Box::new(replica));
                 // After a rollback of this node's disk, an earlier process may already have led the first ballot.
-                let is_own_split = report.state.history.ancestors.first().is_none_or(|(parent, split)| {
-                    self.replicas.get(parent).is_some_and(|parent| parent.state.proposed_split == split.decided)
+                let is_own_split = split.is_none_or(|(parent, slot)| {
+                    self.replicas.get(&parent).is_some_and(|parent| parent.state.proposed_split == slot)
                 });
                 self.with_replica(now, child.group, effects, |replica, cx| {
                     replica.on_child_created(report, cx);
@@ -116,14 +117,11 @@ impl Node {
         // The local replica of the merge's target group may not be a member of that group yet, or may have been
         // removed. Such a replica is no reason to keep `to`, because the merge did not wait for it either.
         let awaited = |target: &Replica| !target.state.is_excluded() && !matches!(target.role, Role::Retired(_));
-        let target = self.replicas.get(&merger.into);
-        let waits = target.is_some_and(|target| awaited(target) && target.state.flushed < merger.at);
-        let is_lost = target.is_some_and(|target| target.state.contradicts_merge(to.group, merger.at));
+        let waits =
+            self.replicas.get(&merger.into).is_some_and(|target| awaited(target) && target.state.flushed < merger.at);
         let named = self.replicas.get(&to.group).is_some_and(|replica| replica.state.name == to);
-        if named && !is_lost {
-            self.with_replica(now, to.group, effects, |replica, cx| replica.on_gone(merger, waits, cx));
-        } else if named && let Some(replica) = self.replicas.get_mut(&to.group) {
-            replica.state.reported_gone = None;
+        if named && !waits {
+            self.with_replica(now, to.group, effects, |replica, cx| replica.on_gone(merger, cx));
         }
     }
 
@@ -131,7 +129,6 @@ impl Node {
         let Some(mut replica) = self.replicas.remove(&group) else { return };
         replica.state.member_reads.refuse_all(&Refused::NoReplica, effects);
         self.awaiting_apply.remove(&group);
-        self.known_splits.remove(group);
         self.merged.remove(&group);
         if planted::on(Bug::TombstoneForgotten) {
             effects.tasks.push(ApplierTask::Destroy { replica: replica.state.name });
@@ -173,7 +170,11 @@ impl Node {
         if self.replicas.contains_key(&group) {
             return None;
         }
-        self.replicas.values().find_map(|replica| replica.state.report.as_ref()?.state.merge_of(group))
+        self.replicas.values().find_map(|replica| {
+            let state = &replica.state.report.as_ref()?.state;
+            let (_, at) = state.absorbed.iter().find(|(absorbed, _)| *absorbed == group)?;
+            Some(MergeTarget { into: replica.state.name.group, at: *at })
+        })
     }
 
     /// Creates an empty replica, which asks `inviter` for the group's state. Check the node's replica limits before
@@ -271,8 +272,8 @@ impl Node {
         // cluster.
         let merger = merger.or_else(|| self.absorber_of(to.group).filter(|merger| self.has_settled(to.group, *merger)));
         let merger = merger.or_bug(Bug::GoneNotSent, || None);
-        if let Some(merger) = merger {
-            let message = PeerMessage::Gone { to, merger };
+        if let Some(MergeTarget { into, at }) = merger {
+            let message = PeerMessage::Gone { to, into, at };
             effects.messages.push(Outgoing { to: to.node, address: None, channel: Channel::Control, message });
         }
     }

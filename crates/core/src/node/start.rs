@@ -12,7 +12,6 @@ use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
 use crate::input::ApplyReport;
 use crate::ops::neighbour_probes::Probing;
-use crate::planted::{self, Bug};
 use crate::replica::Replica;
 use crate::rng::Rng;
 use crate::time::Now;
@@ -51,7 +50,6 @@ impl Node {
             peers: recovered.peers.into_iter().map(|peer| (peer.node, peer)).collect(),
             witness: Default::default(),
             replicas: BTreeMap::new(),
-            known_splits: Default::default(),
             tombstones: Tombstones::default(),
             rng: Rng::new(boot.seed),
             bootstrap: Bootstrap::new(boot.origin),
@@ -169,9 +167,6 @@ impl Node {
             replica.state.decided = replica.state.hard_state.decided;
             replica.on_merged(merger, &mut cx);
             self.merged.insert(name.group);
-        }
-        if !planted::on(Bug::RestartForgetsSplits) {
-            self.known_splits.add(&replica.state);
         }
         self.replicas.insert(name.group, Box::new(replica));
         self.touched.insert(name.group);

@@ -209,7 +209,7 @@ impl Leading<'_> {
         }
         let vote = self.leader.operations.vote.clone().filter(|(of, _)| *of == operation).map(|(_, vote)| vote);
         let commit = match vote {
-            Some(Vote::Yes { sealed_range }) if self.can_import(operation, transfer, &sealed_range, cx) => {
+            Some(Vote::Yes { sealed_range }) if self.can_import(operation, transfer.source, &sealed_range, cx) => {
                 fit_for_entry(sealed_range, cx.config.entry_bytes)
             }
             Some(Vote::Yes { .. }) | None => {
@@ -238,18 +238,14 @@ impl Leading<'_> {
     fn can_import(
         &self,
         operation: OperationId,
-        transfer: &RangeTransfer,
+        source: GroupId,
         sealed_range: &SealedRange,
         cx: &Context<'_>,
     ) -> bool {
-        let local = cx.local_replicas.get(&transfer.source);
-        let local = local.filter(|local| local.state.rebuild.or(self.state.rebuild).is_none());
+        let local = cx.local_replicas.get(&source).filter(|local| local.state.rebuild.or(self.state.rebuild).is_none());
         local.and_then(|local| local.state.report.as_ref()).is_some_and(|report| {
-            let seal = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
-            // A lost history can have used this operation's ID for another range.
-            let is_same =
-                |seal: &Pending| (seal.transfer().moving == transfer.moving).or_bug(Bug::LostSealCounts, || true);
-            seal.is_some_and(is_same) && report.applied >= sealed_range.seal
+            let sealed = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
+            sealed && report.applied >= sealed_range.seal
         })
     }
 

@@ -220,8 +220,6 @@ pub struct SealedRange {
     pub lanes: Bytes,
     /// The revisions that the source's positions have skipped.
     pub gaps: Gaps,
-    /// For a merge, the revisions at which the groups in `absorbed` were sealed.
-    pub seals: Vec<(GroupId, Version)>,
 }
 
 codec_struct!(SealedRange {
@@ -236,7 +234,7 @@ codec_struct!(SealedRange {
     outer,
     absorbed,
     lanes,
-} if feature_level >= FeatureLevel::HISTORY { gaps, seals });
+} if feature_level >= FeatureLevel::HISTORY { gaps });
 
 /// Body of a `TransferDecide` entry, at the coordinator.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 //! and applies the outcome. This file also dispatches all messages between groups.
 
 use super::messages::{GroupMessage, TransferStatus, Vote};
-use super::{OperationId, OutboxItem, Pending, Prepare, Resolve, SealedRange};
+use super::{OperationId, Pending, Prepare, Resolve, SealedRange};
 use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{GroupState, Link};
@@ -113,11 +113,6 @@ impl Leading<'_> {
         if let Some(Pending::Source { operation: held, sealed_range, .. }) = &state.pending
             && *held == operation
         {
-            // A coordinator that still asks has lost the outcome that is about to end this seal.
-            let is_resolving = self.leader.operations.resolving.is_some_and(|(of, _)| of == operation);
-            if (is_resolving && state.has_history()).or_bug(Bug::VoteOutlivesAbort, || false) {
-                return;
-            }
             let vote = self.vote_yes(sealed_range, cx);
             return self.state.send_to_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
@@ -210,8 +205,6 @@ impl Leading<'_> {
             // A committed merge needs no entry in the source group's log. Each source replica ends when the target
             // group's replica on the same node takes over its data.
             Some(Pending::Source { transfer, .. }) if transfer.merge && committed.is_some() => return,
-            Some(_) if committed.is_some() && contradicts_commit(operation, cx) => return,
-            Some(_) if committed.is_none() && contradicts_abort(operation, cx) => return,
             Some(_) => {}
             // The transfer is not pending on this replica, which normally means that the group has already applied the
             // transfer's outcome. However, this replica could be a deposed leader that never saw the `TransferPrepare`
@@ -249,41 +242,6 @@ impl Leading<'_> {
         let Some((operation, node)) = self.leader.operations.resolving.take() else { return };
         self.state.send_to_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
     }
-}
-
-/// Returns true if the local replica of the target has aborted a transfer, or has a leader that is still deciding it. A
-/// commit is reported only after all voters have applied it, so the report then comes from a lost history.
-fn contradicts_commit(operation: OperationId, cx: &Context<'_>) -> bool {
-    let Some(target) = cx.local_replicas.get(&operation.coordinator) else { return false };
-    let Some(report) = target.state.report.as_ref().filter(|report| report.state.has_history()) else { return false };
-    let is_abort = |item: &OutboxItem| matches!(item, OutboxItem::Deliver { committed: None, .. });
-    let has_aborted = report.state.outbox.iter().any(|item| item.operation() == operation && is_abort(item));
-    let is_pending = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-    (has_aborted || is_pending && target.has_active_leader(None, cx)).or_bug(Bug::LostCommitDropsRange, || false)
-}
-
-/// Returns true if the local replica of the target has committed a transfer, or has yet to apply its outcome. An abort
-/// may then come from a lost history. The coordinator repeats a true one.
-fn contradicts_abort(operation: OperationId, cx: &Context<'_>) -> bool {
-    let Some(target) = cx.local_replicas.get(&operation.coordinator) else { return false };
-    let local = &target.state;
-    let Some(report) = local.report.as_ref().filter(|report| report.state.has_history()) else { return false };
-    // Such a replica may never apply the outcome, or only after a long copy.
-    let needs_snapshot = local.rebuild.is_some() || local.fetch.is_some() || cx.now.instant < local.fetch_at;
-    if local.is_excluded() || local.dismissed || local.reported_merged || needs_snapshot {
-        return false;
-    }
-    let has_committed = report.state.transfers_in.iter().any(|gain| gain.operation == operation);
-    let is_pending = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-    // An idle target never reaches the slot of a transfer whose beginning was lost.
-    let is_current = local.applied >= local.decided && target.has_active_leader(None, cx);
-    let is_behind = local.applied < operation.slot && local.stalled.is_none() && !is_current;
-    (has_committed || is_pending || is_behind)
-        .or_bug(Bug::LostAbortUnseals, || false)
-        .or_bug(Bug::AbortAfterCommit, || false)
-        .or_bug(Bug::AbortSentBeforeDecided, || false)
-        .or_bug(Bug::DecisionLostAtLeaderChange, || false)
-        .or_bug(Bug::NoRecordIsAbort, || false)
 }
 
 impl ReplicaState {

@@ -11,7 +11,7 @@ use super::{
 use crate::group::Rule;
 use crate::group::count::half;
 use crate::group::{Configuration, GroupState, Link, Links, Member, Role};
-use crate::history::{Gaps, History, Stamp};
+use crate::history::Gaps;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::KeyRange;
 use crate::types::{ConfigurationVersion, Incarnation, LinksVersion, NodeId, OperationCounter, Slot};
@@ -149,7 +149,6 @@ impl GroupState {
             .iter()
             .map(|member| Member { incarnation: Incarnation(1), ..member.clone() })
             .collect();
-        let stamp = Stamp { decided: slot, mark: self.history.marks.last() };
         let mut child = Self {
             group: split.child,
             applied: Slot(1),
@@ -173,7 +172,7 @@ impl GroupState {
             keys: half(self.keys),
             bytes: half(self.bytes),
             has_exact_counts: false,
-            history: self.history.inherited(self.has_history().then_some((self.group, stamp))),
+            history: self.history.inherited(),
             ..self.clone()
         };
         if alone {
@@ -245,7 +244,7 @@ impl GroupState {
             children: self.children.iter().map(|(child, _)| (*child, first)).collect(),
             absorbed: self.absorbed.iter().map(|(group, _)| (*group, first)).collect(),
             range_changed_at: first,
-            history: History { seals: self.history.seals.clone(), ..self.history.inherited(None) },
+            history: self.history.inherited(),
             ..self.clone()
         };
         child.absorbed.push((self.group, first));
@@ -376,7 +375,6 @@ impl GroupState {
             absorbed: self.absorbed.iter().filter(|_| transfer.merge).map(|(group, _)| *group).collect(),
             lanes: if transfer.merge { Bytes::new() } else { lanes() },
             gaps: self.history.gaps.clone(),
-            seals: if transfer.merge { self.history.seals.clone() } else { Vec::new() },
         };
         self.operations = self.operations.next();
         self.pending = Some(Pending::Source {
@@ -435,10 +433,6 @@ impl GroupState {
             self.absorbed.extend(ended.map(|group| (*group, slot)));
             let too_many = self.absorbed.len().saturating_sub(MAX_ABSORBED);
             self.absorbed.drain(..too_many);
-            if self.has_history() {
-                self.history.seals.extend(sealed_range.seals.iter().chain([&(transfer.source, sealed_range.revision)]));
-                self.history.seals.retain(|(group, _)| self.absorbed.iter().any(|(absorbed, _)| absorbed == group));
-            }
         }
         self.outbox.push(if transfer.merge {
             OutboxItem::Tombstone { operation, source: transfer.source, at: slot }

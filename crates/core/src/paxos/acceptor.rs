@@ -356,17 +356,14 @@ impl ReplicaState {
         unsynced || self.pending_ack.is_some_and(|ack| ack.lease_unsynced)
     }
 
-    /// Accepts the entries that directly follow the cursor and fit on the disk, up to an entry that a known split
-    /// excludes. Returns true if there were any.
+    /// Accepts the entries that directly follow the cursor and fit on the disk. Returns true if there were any.
     fn accept_entries(&mut self, accept: &Accept, cx: &mut Context<'_>) -> bool {
         let next = self.cursor.through.next();
         if accept.entries.is_empty() || accept.first > next || self.configuration.is_none() {
             return false;
         }
         let skip = usize::try_from(next.0 - accept.first.0).unwrap_or(usize::MAX);
-        let excluded =
-            self.first_excluded(accept.first, &accept.entries, cx).or_bug(Bug::ExcludedMarkAccepted, || None);
-        let slots = (next.0..excluded.map_or(u64::MAX, |slot| slot.0)).map(Slot);
+        let slots = (next.0..).map(Slot);
         let fits = |(slot, entry): &(Slot, &Entry)| {
             cx.disk_space.admits(entry) || *slot <= accept.use_reserve_through && cx.charge_reserve(entry)
         };

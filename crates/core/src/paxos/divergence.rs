@@ -10,21 +10,17 @@
 //! Either side can notice the contradiction, and the one with the older mark stops. Safety does not depend on that
 //! choice: a write is acknowledged only once a majority has its leader's mark as decided, and the other history gets no
 //! reply from that majority.
-//!
-//! A deleted replica has no marks to compare, so the reports of merges and removals have checks of their own.
 
 use crate::codec::Encode;
-use crate::durable::MergeTarget;
 use crate::entry::{Entry, EntryKind};
 use crate::history::{Mark, Stamp};
 use crate::input::ApplyReport;
 use crate::message::Message;
-use crate::ops::MAX_ABSORBED;
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
-use crate::replica::{Context, Replica, ReplicaState};
+use crate::replica::{Context, ReplicaState};
 use crate::time::Wall;
-use crate::types::{Ballot, FeatureLevel, GroupId, ReplicaName, Slot};
+use crate::types::{Ballot, FeatureLevel, ReplicaName, Slot};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -52,17 +48,10 @@ impl ReplicaState {
         message: &Message,
         cx: &mut Context<'_>,
     ) -> bool {
-        if !self.keeps_known_splits(theirs, message, cx) {
-            return false;
-        }
         let Some(theirs) = theirs else { return self.is_continued_by(message) };
         if self.report.is_none() && self.stamp().is_none() {
             return true;
         }
-        if self.contradicting_ancestors(cx).next().is_some() || self.awaits_ancestor(cx) {
-            return false;
-        }
-        cx.known_splits.add(self);
         let contradicts = |stamp: Stamp| self.marks.contradict(self.decided, stamp);
         // A delayed reply can describe a history that this replica has lost since.
         let is_own = |stamp: Stamp| stamp.decided <= self.decided && !contradicts(stamp);
@@ -113,36 +102,6 @@ impl ReplicaState {
         entry.follows == self.marks.last().nonce || entry.mark().is_some_and(|mark| mark.is_recovery)
     }
 
-    /// Finds the local replicas that contradict a split from which this group descends. Returns the last mark of each,
-    /// and that of the split. A witness can create this replica here, and the two would then serve keys that the
-    /// ancestor still has.
-    fn contradicting_ancestors(&self, cx: &Context<'_>) -> impl Iterator<Item = (Mark, Mark)> {
-        self.ancestors().iter().filter_map(move |(group, split)| {
-            let ancestor = &cx.local_replicas.get(group)?.state;
-            let own = ancestor.stamp()?;
-            let contradicts = ancestor.marks.contradict(own.decided, *split).or_bug(Bug::LostChildServes, || false);
-            let is_exempt = || ancestor.may_be_recovering(cx).or_bug(Bug::RecoveryDeletesChild, || false);
-            (contradicts && !is_exempt()).then_some((own.mark, split.mark))
-        })
-    }
-
-    /// Returns true if this group exists only in a lost history. Its replica must not outlast that of the ancestor.
-    pub(crate) fn is_superseded_by_ancestor(&self, cx: &Context<'_>) -> bool {
-        self.contradicting_ancestors(cx).any(|(own, split)| own.supersedes(split)).or_bug(Bug::LostChildKept, || false)
-    }
-
-    /// Returns true if this group has passed the slot `at` without absorbing `source`.
-    pub(crate) fn contradicts_merge(&self, source: GroupId, at: Slot) -> bool {
-        let Some(report) = self.report.as_ref().filter(|it| it.state.has_history() && it.applied >= at) else {
-            return false;
-        };
-        let absorbed = &report.state.absorbed;
-        // A full list has dropped only its oldest merges.
-        let covers_slot = absorbed.len() < MAX_ABSORBED || absorbed[0].1 < at;
-        let lacks = covers_slot && absorbed.iter().all(|(group, _)| *group != source);
-        lacks.or_bug(Bug::LostMergeDeletes, || false)
-    }
-
     /// Returns true if a snapshot belongs to another history. This replica may have decided a mark since it admitted
     /// the last chunk.
     pub(crate) fn contradicts_snapshot(&self, report: &ApplyReport) -> bool {
@@ -190,38 +149,6 @@ impl ReplicaState {
             self.decided_level = self.decided_level.max(FeatureLevel::HISTORY);
         }
         true
-    }
-}
-
-impl Replica {
-    /// Returns true if this replica shows that a reported merge of its group belongs to a lost history.
-    pub(crate) fn refutes(&self, merger: MergeTarget, cx: &Context<'_>) -> bool {
-        let has_outlived = self.state.report.as_ref().is_some_and(|report| {
-            let revision = report.revision.or_bug(Bug::LostGoneIgnoresWrites, || report.state.revision);
-            report.state.has_outlived(merger, revision)
-        });
-        has_outlived.or_bug(Bug::LostGoneDeletesWrites, || false) || merger.revision.is_some() && self.is_in_service(cx)
-    }
-
-    /// Returns true if the group has an active leader, and is not sealed for a merge. A lost history with a quorum of
-    /// its own can merge the group at a higher revision than this replica has.
-    pub(crate) fn is_in_service(&self, cx: &Context<'_>) -> bool {
-        let is_open = self.state.report.as_ref().is_some_and(|report| report.state.merge_seal().is_none());
-        // The leader of an unsafe recovery has no majority, so it can have missed a true merge.
-        let is_recovering = self.state.recovery.is_some() || self.state.last_logged_mark().is_recovery;
-        let has_leader = !is_recovering && self.has_active_leader(None, cx);
-        (is_open && has_leader).or_bug(Bug::LostMergeEndsService, || false)
-    }
-
-    /// Returns true if a `Membership` message with this stamp may confirm a removal. A tombstone has no stamp. It is a
-    /// voter of its own configuration only after a merge, and then sends `Gone` first.
-    pub(crate) fn trusts_removal(&self, theirs: Option<Stamp>, cx: &Context<'_>) -> bool {
-        let is_lost = |merger: MergeTarget| {
-            let target = cx.local_replicas.get(&merger.into);
-            target.is_some_and(|target| target.state.contradicts_merge(self.state.name.group, merger.at))
-        };
-        let is_gone = || self.state.reported_gone.is_some_and(|merger| !self.refutes(merger, cx) && !is_lost(merger));
-        (theirs.is_some() || self.state.stamp().is_none() || is_gone()).or_bug(Bug::LostRemovalCounts, || true)
     }
 }
 

@@ -415,10 +415,6 @@ impl Leading<'_> {
     /// Runs the leader's duties at the end of a batch of inputs. Returns how to step down if the leadership has ended.
     #[must_use]
     pub(crate) fn flush(mut self, cx: &mut Context<'_>) -> Option<StepDown> {
-        let is_excluded = self.is_busy_with(&[Activity::Barrier]) && self.state.has_accepted_excluded_entry(cx);
-        if is_excluded.or_bug(Bug::ExcludedMarkProposed, || false) {
-            return Some(StepDown::Yield);
-        }
         self.advance_change(cx);
         self.advance_ruling_out(cx);
         self.advance_operations(cx);

@@ -3,7 +3,6 @@
 pub(crate) mod acceptor;
 pub(crate) mod catch_up;
 pub(crate) mod counting;
-pub(crate) mod descendants;
 pub(crate) mod disk_space;
 pub(crate) mod divergence;
 pub(crate) mod election;

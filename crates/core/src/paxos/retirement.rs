@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 /// vote.
 #[derive(Clone, Debug)]
 pub(crate) struct Removal {
-    /// The version of the first reported configuration. A trusted report takes precedence.
+    /// The version of the first reported configuration.
     removed_by: ConfigurationVersion,
     /// The newest reported configuration.
     newest: Configuration,
@@ -125,15 +125,8 @@ impl Replica {
         false
     }
 
-    /// Handles a peer's report of its applied configuration. A report that is not trusted confirms no removal, and only
-    /// names the members to ask.
-    pub(crate) fn on_membership(
-        &mut self,
-        from: ReplicaName,
-        configuration: Configuration,
-        is_trusted: bool,
-        cx: &mut Context<'_>,
-    ) {
+    /// Handles a peer's report of its applied configuration.
+    pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
         let version = configuration.version;
         let known = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         let mut reporters = None;
@@ -160,7 +153,7 @@ impl Replica {
                 self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             }
             if counts {
-                reporters = self.state.record_removal_report(from, &configuration, is_trusted, cx);
+                reporters = self.state.record_removal_report(from, &configuration, cx);
                 if reporters.is_none() {
                     return;
                 }
@@ -179,7 +172,7 @@ impl Replica {
         let Some(newest) = self.state.configuration.clone() else { return };
         let Role::Retired(retired) = &mut self.role else { return };
         retired.confirmed_by.extend(reporters.unwrap_or_default());
-        if is_trusted && version >= retired.removed_by {
+        if version >= retired.removed_by {
             retired.confirmed_by.insert(from.node, version);
         }
         let confirmed = &retired.confirmed_by;
@@ -248,19 +241,15 @@ impl Replica {
     }
 
     /// Handles a report that the group's merge is complete. If another group on this node still needs this replica, the
-    /// replica stays and asks about the merge again later. `target_waits` is true if the local target is such a group.
-    pub(crate) fn on_gone(&mut self, merger: MergeTarget, target_waits: bool, cx: &mut Context<'_>) {
-        self.state.reported_gone = Some(merger);
-        if target_waits || self.refutes(merger, cx) {
-            return;
-        }
+    /// replica stays and asks about the merge again later.
+    pub(crate) fn on_gone(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         self.state.dismissed = true;
         if !self.state.is_needed_here(cx) {
             self.on_settled(merger, cx);
         }
     }
 
-    /// Deletes the replica because its group was recovered without it, or exists only in a lost history.
+    /// Deletes the replica because its group was recovered without it.
     pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
         self.state.read_gate.revoke();
         self.write_tombstone(None, cx);
@@ -355,18 +344,15 @@ impl ReplicaState {
         &mut self,
         from: ReplicaName,
         configuration: &Configuration,
-        is_trusted: bool,
         cx: &mut Context<'_>,
     ) -> Option<BTreeMap<NodeId, ConfigurationVersion>> {
         let version = configuration.version;
-        // The versions in untrusted reports may belong to a lost history.
-        self.removal.take_if(|removal| is_trusted && removal.confirmed_by.is_empty());
         let removal = self.removal.get_or_insert_with(|| Removal {
             removed_by: version,
             newest: Configuration { version: ConfigurationVersion(0), ..configuration.clone() },
             confirmed_by: BTreeMap::new(),
         });
-        if is_trusted && version >= removal.removed_by {
+        if version >= removal.removed_by {
             removal.confirmed_by.insert(from.node, version);
         }
         let is_newer = version > removal.newest.version;
@@ -382,13 +368,6 @@ impl ReplicaState {
             self.ask_successors(cx);
         }
         None
-    }
-
-    /// Forgets the unconfirmed reports of this replica's end, because a leader has decided an entry. They may come from
-    /// a lost history, and peers repeat true ones.
-    pub(crate) fn forget_reports(&mut self) {
-        (self.reported_merged, self.reported_gone, self.dismissed) = (false, None, false);
-        self.removal.take_if(|removal| removal.confirmed_by.is_empty());
     }
 
     /// Asks the members of the reported configuration to confirm this replica's removal.

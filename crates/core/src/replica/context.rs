@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::config::Config;
-use crate::durable::{NodeRecord, PeerRecord, Tombstones, Write};
+use crate::durable::{NodeRecord, Tombstones, Write};
 use crate::effects::{Effects, Reply};
 use crate::entry::DiskSpace;
 use crate::heartbeats::Heartbeats;
@@ -10,7 +10,6 @@ use crate::network::Network;
 use crate::node::Deed;
 use crate::ops::neighbour_probes::Probing;
 use crate::paxos::catch_up::CopySpace;
-use crate::paxos::descendants::KnownSplits;
 use crate::rng::Rng;
 use crate::time::{Instant, Now};
 use crate::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, WriteId};
@@ -53,12 +52,8 @@ pub(crate) struct Context<'a> {
     pub(crate) restored: &'a BTreeSet<NodeId>,
     /// The promise or vote of this batch that the node's ledger must record.
     pub(crate) deed: &'a mut Option<Deed>,
-    /// The records of the nodes that this node has met or fenced.
-    pub(crate) peers: &'a BTreeMap<NodeId, PeerRecord>,
     /// The other replicas of this node.
     pub(crate) local_replicas: &'a BTreeMap<GroupId, Box<Replica>>,
-    /// The splits from which this node's replicas descend.
-    pub(crate) known_splits: &'a mut KnownSplits,
     /// The tombstones of this node's deleted replicas.
     pub(crate) tombstones: &'a Tombstones,
     /// Replicas that the node must create once the current event is handled. Each is paired with a peer that can supply

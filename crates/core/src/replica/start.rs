@@ -62,7 +62,6 @@ impl Replica {
             removal: None,
             too_new: false,
             reported_merged: false,
-            reported_gone: None,
             dismissed: false,
             pins: BTreeMap::new(),
             outgoing_transfer: None,

@@ -109,8 +109,6 @@ pub(crate) struct ReplicaState {
     pub(crate) too_new: bool,
     /// True if another member has reported that the group was merged.
     pub(crate) reported_merged: bool,
-    /// The merge in the last `Gone`, unless the local target contradicted it or a leader has decided an entry since.
-    pub(crate) reported_gone: Option<MergeTarget>,
     /// True if no other node needs this replica. The replica is then kept only as long as another replica on this node
     /// depends on it.
     pub(crate) dismissed: bool,

@@ -105,7 +105,6 @@ pub(crate) fn surrender() -> impl Strategy<Value = SealedRange> {
                 absorbed,
                 lanes,
                 gaps: Gaps::default(),
-                seals: Vec::new(),
             }
         },
     )

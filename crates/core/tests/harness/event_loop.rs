@@ -232,7 +232,7 @@ impl Cluster {
             match input {
                 Input::ChildCreated { child, .. } => self.record_group(letter, child.group, "is created"),
                 Input::Stalled { group, slot } => self.record_group(letter, *group, format!("stalls before {slot}")),
-                Input::Merged { source, into, at, .. } => {
+                Input::Merged { source, into, at } => {
                     let into = self.names.of(*into);
                     self.record_group(letter, source.group, format!("is merged into {into} at {at}"));
                 }

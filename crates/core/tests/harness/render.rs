@@ -343,9 +343,7 @@ pub(crate) fn message(names: &Names, message: &PeerMessage) -> String {
         PeerMessage::Group { envelope: GroupEnvelope { from, to, message } } => {
             (format!("{} to {}: ", names.of(*from), names.of(*to)), between_groups(names, message))
         }
-        PeerMessage::Gone { to, merger } => {
-            (names.before(to.group), format!("into {} at {}", names.of(merger.into), merger.at))
-        }
+        PeerMessage::Gone { to, into, at } => (names.before(to.group), format!("into {} at {at}", names.of(*into))),
     };
     format!("{before}{kind} {rest}").trim_end().to_owned()
 }

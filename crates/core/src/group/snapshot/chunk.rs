@@ -4,7 +4,7 @@ use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
 use crate::group::GroupState;
 use crate::ops::{OperationId, Pending};
-use crate::types::{GroupId, Slot};
+use crate::types::{FeatureLevel, GroupId, Slot};
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// The format byte of a chunk.
@@ -109,9 +109,9 @@ impl Chunk {
         out.freeze()
     }
 
-    /// Returns the group's state if `bytes` encode the first chunk of a snapshot.
-    pub(crate) fn group_state(bytes: &Bytes) -> Option<GroupState> {
-        Self::from_bytes(bytes).ok()?.header.map(|header| header.state)
+    /// Returns the group's feature level if `bytes` encode the first chunk of a snapshot.
+    pub(crate) fn feature_level(bytes: &Bytes) -> Option<FeatureLevel> {
+        Self::from_bytes(bytes).ok()?.header.map(|header| header.state.feature_level)
     }
 
     /// Verifies the checksum and then decodes the chunk. The result shares the buffer of `bytes`.

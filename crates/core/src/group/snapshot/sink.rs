@@ -12,7 +12,7 @@ use crate::group::state_machine::StateMachine;
 use crate::group::tablet_ids::put_highest_tablet;
 use crate::group::txn::{TxnRecord, TxnTable};
 use crate::group::value::ValueHeader;
-use crate::group::{GroupState, TabletMap, idempotency, kv, touches};
+use crate::group::{TabletMap, idempotency, kv, touches};
 use crate::ops::OperationId;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
@@ -157,11 +157,6 @@ impl<S: Store> SnapshotSink<S> {
     /// `None` before the first chunk.
     pub fn omitted_operation(&self) -> Option<OperationId> {
         self.progress.header.as_ref().and_then(SnapshotHeader::omitted_operation)
-    }
-
-    /// Returns the snapshot's group state, or `None` before the first chunk.
-    pub(crate) fn state(&self) -> Option<&GroupState> {
-        self.progress.header.as_ref().map(|header| &header.state)
     }
 
     /// Returns the snapshot's ID, or `None` before the first chunk.

@@ -247,7 +247,7 @@ impl Replica {
         self.state.awaits = None;
         self.state.partial_bytes = 0;
         cx.copy_space.on_installed(self.state.name.group);
-        if self.state.contradicts_snapshot(&report) || self.state.lacks_known_split(&report, cx) {
+        if self.state.contradicts_snapshot(&report) {
             self.state.has_diverged = true;
             return;
         }
@@ -496,14 +496,7 @@ impl ReplicaState {
             }
             return;
         }
-        let state = if fetch.cursor.is_none() { Chunk::group_state(&piece.chunk) } else { None };
-        let is_in_service = |group| cx.local_replicas.get(group).is_some_and(|source| source.is_in_service(cx));
-        if state.iter().flat_map(|state| &state.history.seals).any(|(source, _)| is_in_service(source)) {
-            // Installing the snapshot would delete a replica whose group still works.
-            self.fetch = None;
-            return;
-        }
-        let level = state.map(|state| state.feature_level);
+        let level = if fetch.cursor.is_none() { Chunk::feature_level(&piece.chunk) } else { None };
         let is_too_new = self.report.is_none() && level.is_some_and(|level| level > cx.config.feature_level);
         if is_too_new.or_bug(Bug::UnsupportedLevelInstalled, || false) {
             // This release does not support the snapshot's feature level. The replica will reject the next `Accept`,

@@ -420,8 +420,7 @@ fn merge(low_is_target: bool) {
     audit(&target);
     // Only the merge marker of the source remains.
     assert!(StateMachine::open(store.clone(), source_name.group).unwrap().is_none());
-    let revision = target.state().history.seal_of(source_name.group);
-    let merger = MergeTarget { into: target.name.group, at: committed, revision };
+    let merger = MergeTarget { into: target.name.group, at: committed };
     assert_eq!(merged_replicas(&store).unwrap(), [(source_name, merger)]);
     assert_eq!(target.state().outbox[0].operation(), operation);
     let all = deadlines(&target);
@@ -810,7 +809,7 @@ fn failed_discard_can_be_retried() {
 fn merged_source_is_removed_without_import() {
     let Pair { store, low, high, .. } = pair();
     let kept = low.full_fingerprint().unwrap();
-    let merger = MergeTarget { into: GroupId(TARGET), at: Slot(90), revision: Some(Version(7)) };
+    let merger = MergeTarget { into: GroupId(TARGET), at: Slot(90) };
     high.destroy_merged(merger).unwrap();
     assert_eq!(merged_replicas(&store).unwrap(), [(name(SOURCE), merger)]);
     assert_eq!(StateMachine::<MapStore>::list(&store).unwrap(), [name(TARGET)]);

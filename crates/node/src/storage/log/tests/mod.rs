@@ -78,11 +78,7 @@ fn truncate(group: u64, through: u64) -> Write {
 
 fn tombstone(group: u64, incarnation: u64) -> Write {
     // Even incarnations are tombstoned by a merge.
-    let merged = incarnation.is_multiple_of(2).then_some(MergeTarget {
-        into: GroupId(9),
-        at: Slot(incarnation),
-        revision: None,
-    });
+    let merged = incarnation.is_multiple_of(2).then_some(MergeTarget { into: GroupId(9), at: Slot(incarnation) });
     let removed_by = Incarnation(incarnation + 1);
     Write::Tombstone { replica: name(group, incarnation), removed_by, merged, configuration: None }
 }
