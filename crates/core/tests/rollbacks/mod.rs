@@ -1,6 +1,8 @@
 //! A voter's disk is rolled back while the only witness of its later state is away.
 
+mod clients;
 mod marks;
+mod structure;
 
 use crate::harness::disk::{Disk, copy_store};
 use crate::harness::network::{Fate, Rule};
@@ -58,16 +60,32 @@ fn lose(history: impl FnOnce(&mut Cluster)) -> Cluster {
 
 /// Like [`lose`], from the cluster's present state. All further nodes are down afterwards.
 fn lose_in(mut cluster: Cluster, history: impl FnOnce(&mut Cluster)) -> Cluster {
-    cluster.crash('C');
-    let host = cluster.host('B');
-    let saved: (Disk, MapStore) = (host.disk.clone(), copy_store(&host.store));
-    history(&mut cluster);
+    roll_back(&mut cluster, history);
     Vec::from_iter(cluster.hosts.keys().copied()).into_iter().for_each(|node| cluster.crash(node));
     cluster.run(3_000);
-    let host = cluster.host('B');
-    (host.disk, host.store) = saved;
     "BC".chars().for_each(|node| cluster.start(node));
     cluster
+}
+
+/// Makes `history` without C, and then rolls B back. B and C are down afterwards.
+fn roll_back(cluster: &mut Cluster, history: impl FnOnce(&mut Cluster)) {
+    cluster.crash('C');
+    let saved = save(cluster);
+    history(cluster);
+    restore(cluster, saved);
+}
+
+/// Returns a copy of B's disk.
+fn save(cluster: &mut Cluster) -> (Disk, MapStore) {
+    let host = cluster.host('B');
+    (host.disk.clone(), copy_store(&host.store))
+}
+
+/// Stops B, and replaces its disk.
+fn restore(cluster: &mut Cluster, saved: (Disk, MapStore)) {
+    cluster.crash('B');
+    let host = cluster.host('B');
+    (host.disk, host.store) = saved;
 }
 
 /// Delivers a message from A's replica of a group, which has no stamp.
