@@ -1,5 +1,5 @@
 //! An exhaustive model checker for Scatter's merge and repartition protocol. [`txn`] is a separate model of
-//! transactions and cuts, and [`marks`] is one of history marks.
+//! transactions and cuts, [`marks`] is one of history marks, and [`votes`] is one of the vote ledger.
 //!
 //! The simulator runs the real code through many random executions. This crate explores *every* execution of a much
 //! smaller abstraction, so it checks the protocol and not the implementation. The model has two groups on three or four
@@ -43,4 +43,5 @@ pub mod sets;
 pub mod state;
 mod trace;
 pub mod txn;
+pub mod votes;
 pub mod witness;

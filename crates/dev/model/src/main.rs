@@ -4,7 +4,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use scatter_model::check::{Counterexample, Report};
 use scatter_model::mistake::Mistake;
 use scatter_model::scenario::{SCENARIOS, Scenario};
-use scatter_model::{marks, txn};
+use scatter_model::{marks, txn, votes};
 use std::fmt::Debug;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -50,6 +50,12 @@ enum Command {
         #[arg(long)]
         mistake: Option<marks::Mistake>,
     },
+    /// Check only the scenarios of the vote ledger.
+    Votes {
+        /// Enable this bug instead, and print a shortest counterexample.
+        #[arg(long)]
+        mistake: Option<votes::Mistake>,
+    },
 }
 
 fn named(name: &str) -> Result<Scenario, String> {
@@ -62,25 +68,32 @@ fn main() -> ExitCode {
     let threads = arguments.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let mut transactions = [txn::SMALL, txn::LARGE].concat();
     let rollbacks = [marks::SMALL, marks::LARGE].concat();
+    let ledgers = [votes::SMALL, votes::LARGE].concat();
     let result = match arguments.command {
         Some(Command::Planted { mistake: Some(mistake) }) => show(mistake, threads),
         Some(Command::Planted { mistake: None }) => planted(threads),
-        Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], &[], threads),
+        Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], &[], &[], threads),
         Some(Command::Run { scenario: None }) | None => {
             let scenarios: Vec<Scenario> = SCENARIOS.iter().filter(|scenario| !scenario.demotes).copied().collect();
-            explore(&scenarios, &transactions, &rollbacks, threads)
+            explore(&scenarios, &transactions, &rollbacks, &ledgers, threads)
         }
         Some(Command::Txn { mistake: None, cuts }) => {
             transactions.retain(|scenario| scenario.has_cut || !cuts);
-            explore(&[], &transactions, &[], threads)
+            explore(&[], &transactions, &[], &[], threads)
         }
         Some(Command::Txn { mistake: Some(mistake), .. }) => {
             let report = mistake.search();
             write_steps(&mut io::stdout(), &report.path, report.violation)
                 .map(|()| report.violation == Some(mistake.planted().1))
         }
-        Some(Command::Marks { mistake: None }) => explore(&[], &[], &rollbacks, threads),
+        Some(Command::Marks { mistake: None }) => explore(&[], &[], &rollbacks, &[], threads),
         Some(Command::Marks { mistake: Some(mistake) }) => {
+            let report = mistake.search();
+            write_steps(&mut io::stdout(), &report.path, report.violation)
+                .map(|()| report.violation == Some(mistake.planted().1))
+        }
+        Some(Command::Votes { mistake: None }) => explore(&[], &[], &[], &ledgers, threads),
+        Some(Command::Votes { mistake: Some(mistake) }) => {
             let report = mistake.search();
             write_steps(&mut io::stdout(), &report.path, report.violation)
                 .map(|()| report.violation == Some(mistake.planted().1))
@@ -101,6 +114,7 @@ fn explore(
     scenarios: &[Scenario],
     transactions: &[txn::Scenario],
     rollbacks: &[marks::Scenario],
+    ledgers: &[votes::Scenario],
     threads: usize,
 ) -> io::Result<bool> {
     let mut out = io::stdout().lock();
@@ -135,19 +149,35 @@ fn explore(
     }
     for scenario in rollbacks {
         let (began, report) = (Instant::now(), scenario.explore(threads));
-        let marks::Report { states, steps, .. } = &report;
-        writeln!(out, "{:<28} {states:>11} {steps:>11} {:>8.1}", scenario.name, began.elapsed().as_secs_f64())?;
-        all_states += states;
-        all_steps += steps;
-        if report.is_vacuous {
-            writeln!(out, "    the histories never diverged, or only without new writes")?;
-        }
-        write_steps(&mut out, &report.path, report.violation)?;
-        good &= report.violation.is_none() && !report.is_vacuous;
+        all_states += report.states;
+        all_steps += report.steps;
+        good &= write_report(&mut out, scenario.name, began, &report)?;
+    }
+    for scenario in ledgers {
+        let (began, report) = (Instant::now(), scenario.explore(threads));
+        all_states += report.states;
+        all_steps += report.steps;
+        good &= write_report(&mut out, scenario.name, began, &report)?;
     }
     writeln!(out, "{:<28} {all_states:>11} {all_steps:>11} {:>8.1}", "all", began.elapsed().as_secs_f64())?;
     writeln!(out, "model: {}", if good { "every invariant holds in every state" } else { "FAILED" })?;
     Ok(good)
+}
+
+/// Prints the result of a scenario of history marks or of the vote ledger. Returns true if it has passed.
+fn write_report(
+    out: &mut impl Write,
+    name: &str,
+    began: Instant,
+    report: &marks::Report<impl Debug>,
+) -> io::Result<bool> {
+    let marks::Report { states, steps, .. } = report;
+    writeln!(out, "{name:<28} {states:>11} {steps:>11} {:>8.1}", began.elapsed().as_secs_f64())?;
+    if report.is_vacuous {
+        writeln!(out, "    the histories never diverged, or only without new writes")?;
+    }
+    write_steps(out, &report.path, report.violation.as_ref())?;
+    Ok(report.violation.is_none() && !report.is_vacuous)
 }
 
 /// Checks every planted bug. Returns true if each bug causes the expected violation, or causes none when none is
@@ -176,6 +206,10 @@ fn planted(threads: usize) -> io::Result<bool> {
     for mistake in marks::Mistake::value_variants() {
         let marks::Report { violation, path, .. } = mistake.search();
         good &= write_verdict(&mut out, &format!("marks {mistake:?}"), violation, mistake.planted().1, path.len())?;
+    }
+    for mistake in votes::Mistake::value_variants() {
+        let marks::Report { violation, path, .. } = mistake.search();
+        good &= write_verdict(&mut out, &format!("votes {mistake:?}"), violation, mistake.planted().1, path.len())?;
     }
     Ok(good)
 }

@@ -3,3 +3,4 @@
 mod marks;
 mod scenarios;
 mod transactions;
+mod votes;

@@ -40,7 +40,7 @@ impl Model for Rules {
 
 /// The result of exploring a scenario.
 #[derive(Debug)]
-pub struct Report {
+pub struct Report<V = Violation> {
     /// The number of distinct states.
     pub states: usize,
     /// The number of transitions explored.
@@ -48,8 +48,8 @@ pub struct Report {
     /// Whether the scenario has a rollback, but its histories never diverge, or only without its new writes.
     pub is_vacuous: bool,
     /// The first violation found.
-    pub violation: Option<Violation>,
-    /// The actions that lead to the violation, each with the decided entries after it.
+    pub violation: Option<V>,
+    /// The actions that lead to the violation. The model of marks adds the decided entries after each.
     pub path: Vec<String>,
 }
 
