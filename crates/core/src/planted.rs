@@ -168,8 +168,8 @@ bugs! {
     TransferShiftsDates => "transfer-shifts-dates",
     /// A leader admits all writes with a TTL while expiry is behind.
     ExpiryWithoutBackpressure => "expiry-without-backpressure",
-    /// A leader admits batches with a TTL at any rate as soon as expiry has caught up.
-    ExpiryPaceForgotten => "expiry-pace-forgotten",
+    /// All keys expire in the order of their deadlines, so a backlog delays every key.
+    ExpiryInOneQueue => "expiry-in-one-queue",
     /// A replica handles messages that address another incarnation.
     IncarnationIgnored => "incarnation-ignored",
     /// The handshake accepts a peer whose disk was rolled back.

@@ -606,33 +606,43 @@ fn wrong_wall_clock_of_a_former_leader_does_not_move_a_deadline() {
     assert!((0..10_000).contains(&lost), "{lost}");
 }
 
-/// In each round trip, a writer offers more than twice as many of these long keys as fit into a list of expired items.
+/// Proposes a batch of long keys with these TTLs. About 260 such keys fill a list of expired items.
+fn propose_batch(cluster: &mut Cluster, name: &str, ttls_ms: impl IntoIterator<Item = Option<u64>>) -> RequestId {
+    let put = |(index, ttl_ms)| Write::Put { key: key(&format!("{name}/{index:04000}")), value: Bytes::new(), ttl_ms };
+    let writes = ttls_ms.into_iter().enumerate().map(put).collect();
+    let operation = Operation::Batch { conditions: Vec::new(), writes };
+    let (request, command) = (cluster.request("batch"), Command { lane: None, idempotency: None, operation });
+    let (leader, group) = (cluster.leader().unwrap(), cluster.group());
+    cluster.input(leader, Input::Propose { request, group, command: command.to_bytes() });
+    request
+}
+
+/// Runs one round trip of 90 ms, in which the leader can decide one list of expired items.
+fn slow_round_trip(cluster: &mut Cluster, leader: char) {
+    let kind = Some("Accepted".to_owned());
+    cluster.network.rules = vec![Rule { from: '*', to: leader, group: None, kind, fate: Fate::Held }];
+    cluster.run(89);
+    "ABC".chars().for_each(|from| drop(cluster.network.release(cluster.now_ms, from, leader)));
+    cluster.run(1);
+    cluster.network.rules.clear();
+}
+
+/// In each round trip, a writer offers more than twice as many keys as fit into a list of expired items.
 #[test]
 fn expiry_keeps_up_at_the_cost_of_batches_with_a_ttl() {
     let (mut cluster, leader, group) = bootstrap(ReadMode::Quorum);
-    let propose = |cluster: &mut Cluster, name: String, keys, ttl_ms| {
-        let put = |index| Write::Put { key: key(&format!("{name}/{index:04000}")), value: Bytes::new(), ttl_ms };
-        let operation = Operation::Batch { conditions: Vec::new(), writes: (0..keys).map(put).collect() };
-        let (request, command) = (cluster.request("batch"), Command { lane: None, idempotency: None, operation });
-        cluster.input(leader, Input::Propose { request, group, command: command.to_bytes() });
-        request
-    };
     let (mut batches, mut others, mut longest) = (Vec::new(), Vec::new(), Duration::ZERO);
     // The round trips stay slow until the backlog is gone.
     for round in 0..30 {
-        let kind = Some("Accepted".to_owned());
-        cluster.network.rules = vec![Rule { from: '*', to: leader, group: None, kind, fate: Fate::Held }];
         if round < 14 {
-            batches.extend((0..6).map(|batch| propose(&mut cluster, format!("{round}/{batch}"), 100, Some(1))));
-            others.push(propose(&mut cluster, format!("{round}/lease"), 1, Some(60_000)));
-            others.push(propose(&mut cluster, "lasting".to_owned(), 20, None));
+            batches.extend((0..6).map(|at| propose_batch(&mut cluster, &format!("{round}/{at}"), [Some(1); 100])));
+            others.push(propose_batch(&mut cluster, &format!("{round}/lease"), [Some(60_000)]));
+            others.push(propose_batch(&mut cluster, "lasting", [None; 20]));
         }
-        cluster.run(90);
-        "ABC".chars().for_each(|from| drop(cluster.network.release(cluster.now_ms, from, leader)));
-        cluster.network.rules.clear();
-        cluster.run(1);
+        slow_round_trip(&mut cluster, leader);
         longest = longest.max(cluster.status(leader).unwrap().expiry_delay);
     }
+    "ABC".chars().for_each(|from| drop(cluster.network.release(cluster.now_ms, from, leader)));
     cluster.run(1_000);
     assert!((250..1_000).contains(&longest.as_millis()), "{longest:?}");
     let is_refused = |request: &RequestId| cluster.replies.get(request) == Some(&Reply::Refused(Refused::Overloaded));
@@ -640,14 +650,37 @@ fn expiry_keeps_up_at_the_cost_of_batches_with_a_ttl() {
     assert!(others.iter().all(|request| cluster.outcomes.contains_key(request)));
     assert_eq!(cluster.process(leader).applier.state(group).unwrap().keys, 20 + 14);
     assert_eq!(cluster.status(leader).unwrap().expiry_delay, Duration::ZERO);
-    let later = propose(&mut cluster, "later".to_owned(), 100, Some(1));
+    let later = propose_batch(&mut cluster, "later", [Some(1); 100]);
     cluster.run(20);
     assert!(cluster.outcomes.contains_key(&later));
-    // These keys are not due for a minute, and would then be due faster than the group has deleted.
-    let burst = Vec::from_iter((0..20).map(|batch| propose(&mut cluster, format!("burst/{batch}"), 100, Some(60_000))));
-    let lease = propose(&mut cluster, "lease".to_owned(), 1, Some(60_000));
-    cluster.run(100);
-    assert!(cluster.outcomes.contains_key(&burst[0]) && cluster.outcomes.contains_key(&lease));
-    let admitted = burst.iter().filter(|request| cluster.outcomes.contains_key(request)).count();
-    assert!(admitted <= 10, "{admitted}");
+}
+
+/// A writer spreads 3,000 keys over time, so that nothing slows it down, and they all fall due within 50 ms. Another
+/// client's key is due just after them.
+#[test]
+fn backlog_does_not_delay_the_expiry_of_other_keys() {
+    // The other key differs in the size of its command, or only in its TTL.
+    for (batch_keys, due_after_ms) in [(100, 3_000), (10, 3_000), (1, 10_000)] {
+        let (mut cluster, leader, group) = bootstrap(ReadMode::Quorum);
+        let due_ms = cluster.now_ms + due_after_ms;
+        for written in (0..3_000).step_by(batch_keys) {
+            let ttl_ms = due_ms - cluster.now_ms;
+            let ttls_ms = (written..written + batch_keys).map(|index| Some(ttl_ms - index as u64 % 50));
+            propose_batch(&mut cluster, &written.to_string(), ttls_ms);
+            if written % 100 == 0 {
+                cluster.run(50);
+            }
+        }
+        cluster.run(due_ms - 950 - cluster.now_ms);
+        put_short(&mut cluster, leader, group, "lease");
+        cluster.run(1_000);
+        let stored = |cluster: &mut Cluster| cluster.process(leader).applier.state(group).unwrap().keys;
+        assert_eq!(stored(&mut cluster), 3_001);
+        (0..6).for_each(|_| slow_round_trip(&mut cluster, leader));
+        assert!(stored(&mut cluster) > 1_000, "the backlog remains");
+        assert!(!exists(&mut cluster, leader, group, "lease"), "beside batches of {batch_keys}");
+        "ABC".chars().for_each(|from| drop(cluster.network.release(cluster.now_ms, from, leader)));
+        cluster.run(1_000);
+        assert_eq!(stored(&mut cluster), 0);
+    }
 }

@@ -32,9 +32,9 @@ impl Batch for HostBatch {
         // The core's `layout.rs` and `value.rs` define these formats.
         const VALUES: u8 = 1;
         const EXTENDED: u8 = 4;
-        const EXTENDED_WITH_ABSOLUTE_DATE: u8 = 0x84;
+        const FORMAT_MASK: u8 = 7;
         if let Some(([b'T', .., VALUES], position)) = key.split_first_chunk::<10>()
-            && let [EXTENDED | EXTENDED_WITH_ABSOLUTE_DATE, ..] = value
+            && value.first().is_some_and(|format| format & FORMAT_MASK == EXTENDED)
         {
             self.versions.insert((Bytes::copy_from_slice(position), Version((&value[1..]).get_u64_le())));
         }

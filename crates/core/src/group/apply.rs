@@ -9,6 +9,7 @@
 
 use super::Rule;
 use super::batch_values::BatchValues;
+use super::expiry::Fronts;
 use super::idempotency;
 use super::kv::RecentWrites;
 use super::lanes::Lanes;
@@ -29,7 +30,6 @@ use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
 use crate::store::{Store, StoreError};
-use crate::time::LogTime;
 use crate::txn::TxnCommand;
 use crate::types::{FeatureLevel, MAX_CLOCK, Slot, Version};
 use crate::watch::{Feed, Record};
@@ -109,8 +109,11 @@ pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) rewritten_bytes: usize,
     /// The revisions before and after the last run of `Resume` commands in the entry being applied.
     pub(super) resumed: Option<(Version, Version)>,
-    /// The earliest expiry deadline that this batch set.
-    pub(super) earliest: Option<LogTime>,
+    /// The number of keys in the batch, `Commit` or `Resolve` being applied, or 1 for anything else. It selects the
+    /// expiry queue of the written keys.
+    pub(super) command_keys: usize,
+    /// The earliest expiry deadlines that this batch set.
+    pub(super) earliest: Fronts,
     /// True if the batch had an `Expire` entry, so the next deadline must be looked up again.
     pub(super) expired: bool,
     /// The group state before this batch's first change to the metadata, for rollback.
@@ -169,6 +172,7 @@ impl<S: Store> ApplyContext<'_, S> {
             let start = at + 4;
             at = start + (&body[at..]).get_u32_le() as usize;
             let outcome = self.command(body.slice(start..at))?;
+            self.command_keys = 1;
             outcomes.push(outcome);
         }
         Ok(outcomes)

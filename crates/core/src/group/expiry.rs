@@ -10,15 +10,19 @@
 //! A key that was written between the listing and the `Expire` entry is judged by its current deadline: a put replaces
 //! the deadline, but an `add` keeps it. Below feature level 7, any such write keeps the key until it is listed again.
 //!
-//! A tablet's deadline index is ordered by time. If replicas share the tablet, the index mixes their entries, and it
-//! keeps the entries of ranges that were released. A scan skips a bounded number of such foreign entries. Occasional
-//! sweeps delete the orphaned entries, which belong to no replica.
+//! A tablet's deadline indexes are divided into [`queue`]s, each ordered by time. If replicas share the tablet, a queue
+//! mixes their entries, and it keeps the entries of ranges that were released. A scan skips a bounded number of such
+//! foreign entries. Occasional sweeps delete the orphaned entries, which belong to no replica.
+
+mod queue;
+
+pub(super) use queue::{Fronts, Queue};
 
 use super::Expiry;
 use super::Rule;
 use super::apply::ApplyContext;
 use super::idempotency;
-use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
+use super::layout::{self, corrupt};
 use super::read_set::of_expiry;
 use super::release;
 use super::state_machine::StateMachine;
@@ -122,7 +126,7 @@ impl Default for ExpiryList {
     }
 }
 
-/// The result of one scan of the deadline indexes.
+/// The result of one scan of a queue.
 #[derive(Default, Debug)]
 struct DeadlineScan {
     due: Vec<Expiry>,
@@ -170,9 +174,9 @@ impl<S: Store> StateMachine<S> {
             // No rebuild will restore the index, and sessions must still expire.
             Err(StoreError::Damaged) if self.is_sole_voter() => self.set_next_expiry(None),
             Err(error) => return Err(error),
-            Ok(scan) => {
-                oldest = oldest.into_iter().chain(scan.oldest).min();
-                due.extend(scan.due);
+            Ok((indexed, oldest_indexed)) => {
+                oldest = oldest.into_iter().chain(oldest_indexed).min();
+                due.extend(indexed);
             }
         }
         match self.is_surplus_due(log_time) {
@@ -182,24 +186,36 @@ impl<S: Store> StateMachine<S> {
         Ok((due, oldest))
     }
 
-    fn expired_in_indexes(&mut self, log_time: LogTime, limit: usize) -> Result<DeadlineScan, StoreError> {
-        if self.next_indexed_expiry().is_none_or(|next| next > log_time) {
-            return Ok(DeadlineScan::default());
+    /// Like [`Self::due_at`], for keys and idempotency records. The queues take turns in the result.
+    fn expired_in_indexes(
+        &mut self,
+        log_time: LogTime,
+        limit: usize,
+    ) -> Result<(Vec<Expiry>, Option<LogTime>), StoreError> {
+        let (mut turns, mut oldest, mut full_queues) = (Vec::new(), None, 0);
+        for queue in self.fronts.due_by(log_time).filter(|_| limit > 0) {
+            // A queue cannot get more turns than this beside the full ones.
+            let share = limit.div_ceil(full_queues + 1);
+            let scan = self.scan_queue(queue, log_time, share)?;
+            if scan.due.is_empty() {
+                self.fronts.set(queue, scan.next);
+                if scan.next.is_some_and(|next| next > log_time) {
+                    self.advance_front(queue)?;
+                }
+            }
+            full_queues += usize::from(scan.due.len() == share);
+            oldest = oldest.into_iter().chain(scan.oldest).min();
+            turns.extend(scan.due.into_iter().enumerate());
         }
-        let scan = self.scan_deadlines(log_time, limit)?;
+        turns.sort_by_key(|(turn, _)| *turn);
+        let due = Vec::from_iter(turns.into_iter().take(limit).map(|(_, expiry)| expiry));
         // A sole voter reads the records first, because it could not replay an expiry of a lost one. The next scan
         // skips the lost records.
         if self.is_sole_voter() {
-            let mut records = scan.due.iter().filter_map(|expiry| of_expiry(self.tablets(), expiry));
+            let mut records = due.iter().filter_map(|expiry| of_expiry(self.tablets(), expiry));
             match records.try_for_each(|at| self.store().inspect(&at, &mut |_| {})) {
-                Err(StoreError::Damaged) => return Ok(DeadlineScan::default()),
+                Err(StoreError::Damaged) => return Ok((Vec::new(), None)),
                 result => result?,
-            }
-        }
-        if scan.due.is_empty() && limit > 0 {
-            self.set_next_expiry(scan.next);
-            if scan.next.is_some_and(|next| next > log_time) {
-                self.find_next_expiry()?;
             }
         }
         if self.skipped.len() >= SWEEP_BATCH {
@@ -211,59 +227,62 @@ impl<S: Store> StateMachine<S> {
                 self.sweep_backoff.record_result(removed);
             }
         }
-        Ok(scan)
+        Ok((due, oldest))
     }
 
     pub(crate) fn is_sole_voter(&self) -> bool {
         self.state().configuration.voters().all(|voter| voter.node == self.name().node)
     }
 
-    /// Sets `next_expiry` to the earliest deadline. If the scan has to skip too many index entries of other ranges,
-    /// sets it to a lower bound instead.
+    /// Searches all queues for their earliest deadlines. After an error, the fronts are still lower bounds.
     pub(super) fn find_next_expiry(&mut self) -> Result<(), StoreError> {
-        let scan = self.scan_deadlines(LogTime(u64::MAX), 0)?;
-        self.set_next_expiry(scan.next);
+        self.set_next_expiry(Some(LogTime(0)));
+        self.advance_due_fronts()
+    }
+
+    /// Advances the fronts of the queues from which items may have expired.
+    pub(super) fn advance_due_fronts(&mut self) -> Result<(), StoreError> {
+        self.fronts.due_by(self.state().log_time).try_for_each(|queue| self.advance_front(queue))
+    }
+
+    /// Sets a queue's front to its earliest deadline. If the scan has to skip too many index entries of other ranges,
+    /// sets it to a lower bound instead.
+    fn advance_front(&mut self, queue: Queue) -> Result<(), StoreError> {
+        let scan = self.scan_queue(queue, LogTime(u64::MAX), 0)?;
+        self.fronts.set(queue, scan.next);
         Ok(())
     }
 
-    /// Scans the deadline indexes of keys and of idempotency records, in every tablet, for up to `limit` items that are
-    /// due by `until`. The scan starts at `next_expiry`, so it does not iterate over the deleted entries before that
-    /// time.
-    fn scan_deadlines(&mut self, until: LogTime, limit: usize) -> Result<DeadlineScan, StoreError> {
+    /// Scans a queue, in every tablet, for up to `limit` items that are due by `until`. The scan starts at the queue's
+    /// front, so it does not iterate over the deleted entries before that time.
+    fn scan_queue(&mut self, queue: Queue, until: LogTime, limit: usize) -> Result<DeadlineScan, StoreError> {
         let mut scan = DeadlineScan::default();
         let mut skipped = std::mem::take(&mut self.skipped);
-        for space in [Keyspace::Deadlines, Keyspace::IdempotencyDeadlines] {
-            for location in self.tablets().locations() {
-                self.scan_index(space, location, until, limit, &mut scan, &mut skipped)?;
-            }
+        for location in self.tablets().locations() {
+            self.scan_index(queue, location, until, limit, &mut scan, &mut skipped)?;
         }
         self.skipped = skipped;
-        self.record_held_expiry(scan.held_deadline);
+        if let Some(held) = scan.held_deadline {
+            self.held_fronts.lower(queue, held);
+        }
         Ok(scan)
     }
 
-    /// Scans one deadline index, which other replicas may share. To bound its cost, the scan stops after skipping
+    /// Scans a queue in one tablet, which other replicas may share. To bound its cost, the scan stops after skipping
     /// [`MAX_SKIPPED`] entries of other ranges. The next scan resumes at the deadline where this scan stopped. A
     /// deadline cannot identify one entry among several with that deadline, so the scan keeps skipping past the limit
     /// until the deadline changes.
     fn scan_index(
         &self,
-        space: Keyspace,
+        queue: Queue,
         location: Location,
         until: LogTime,
         limit: usize,
         scan: &mut DeadlineScan,
         skipped: &mut Vec<Vec<u8>>,
     ) -> Result<(), StoreError> {
-        let bound = |time| layout::deadline_key(location.tablet, space, (location.stored_bound(time), Version(0)), &[]);
-        let start = bound(self.next_indexed_expiry().unwrap_or_default());
-        // The scan ends at `scan.next` unless a later item could still be listed. Otherwise, the expiry of every key
-        // would iterate over the tombstones of evicted idempotency records, whose deadlines are far in the future.
-        let next = scan.next.filter(|next| *next > until || scan.due.len() >= limit);
-        let end = next.map_or_else(|| layout::keyspace_end(location.tablet, space), bound);
-        if start >= end {
-            return Ok(());
-        }
+        let front = location.stored_bound(self.fronts.of(queue).unwrap_or_default());
+        let (start, end) = (queue.index_key(location.tablet, (front, Version(0)), &[]), queue.end(location.tablet));
         let sealed = self.state().pending.as_ref().and_then(Pending::sealed);
         let lost = if self.is_sole_voter() { self.store().lost_spans() } else { Vec::new() };
         let is_lost = |expiry: &Expiry| {
@@ -272,7 +291,7 @@ impl<S: Store> StateMachine<S> {
         };
         let (mut foreign, mut last, mut failed) = (0, LogTime(0), false);
         self.store().scan(&start, &end, &mut |key, _| {
-            let Some((stored, position, expiry)) = parse(space, &key[KEYSPACE_PREFIX..]) else {
+            let Some(IndexEntry { stored, position, expiry, .. }) = IndexEntry::parse(key) else {
                 failed = true;
                 return Visit::Stop;
             };
@@ -310,12 +329,7 @@ impl<S: Store> StateMachine<S> {
         let used = release::references(self.store(), &|_| false)?;
         let mut batch = S::Batch::default();
         for key in skipped {
-            let space = if key[KEYSPACE_PREFIX - 1] == Keyspace::Deadlines as u8 {
-                Keyspace::Deadlines
-            } else {
-                Keyspace::IdempotencyDeadlines
-            };
-            let Some((_, position, _)) = parse(space, &key[KEYSPACE_PREFIX..]) else { continue };
+            let Some(IndexEntry { position, .. }) = IndexEntry::parse(&key) else { continue };
             let tablet = layout::tablet_of(&key);
             if !used.iter().any(|piece| piece.tablet == tablet && piece.range.contains(&position)) {
                 batch.delete(&key);
@@ -349,15 +363,31 @@ impl SweepBackoff {
     }
 }
 
-/// Parses the key suffix of a deadline index entry. Returns the deadline as it is stored. To convert it to the group's
-/// log time, add the tablet's clock offset.
-pub(super) fn parse(space: Keyspace, suffix: &[u8]) -> Option<(LogTime, Position, Expiry)> {
-    let ((deadline, version), due) = layout::parse_deadline(suffix)?;
-    if space == Keyspace::Deadlines {
-        let position = Position(Bytes::copy_from_slice(due));
-        let key = position.key()?;
-        return Some((deadline, position, Expiry::Key { key, version }));
+/// An entry of a deadline index.
+pub(super) struct IndexEntry<'a> {
+    pub(super) queue: Queue,
+    /// The deadline as it is stored. To convert it to the group's log time, add the tablet's clock offset.
+    pub(super) stored: LogTime,
+    pub(super) version: Version,
+    /// The key suffix of the expiring item.
+    pub(super) due: &'a [u8],
+    pub(super) position: Position,
+    pub(super) expiry: Expiry,
+}
+
+impl<'a> IndexEntry<'a> {
+    /// Parses the entry's store key.
+    pub(super) fn parse(key: &'a [u8]) -> Option<Self> {
+        let (queue, rest) = Queue::split(key)?;
+        let ((stored, version), due) = layout::parse_deadline(rest)?;
+        let (position, expiry) = if queue == Queue::IDEMPOTENCY {
+            let (key, method, idempotency_key) = idempotency::parse_suffix(due)?;
+            (key.position(), Expiry::Idempotency { key, method, idempotency_key, version })
+        } else {
+            let position = Position(Bytes::copy_from_slice(due));
+            let key = position.key()?;
+            (position, Expiry::Key { key, version })
+        };
+        Some(Self { queue, stored, version, due, position, expiry })
     }
-    let (key, method, idempotency_key) = idempotency::parse_suffix(due)?;
-    Some((deadline, key.position(), Expiry::Idempotency { key, method, idempotency_key, version }))
 }

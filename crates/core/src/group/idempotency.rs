@@ -19,6 +19,7 @@ mod surplus;
 use super::Rule;
 use super::apply::ApplyContext;
 use super::count::non_negative;
+use super::expiry::Queue;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt, undecodable, unversioned, versioned};
 use super::tablets::{Location, MAX_DEADLINE, TabletMap, shifted};
 use crate::codec::Decode;
@@ -169,7 +170,7 @@ pub(super) fn parse_suffix(suffix: &[u8]) -> Option<(Key, u8, Bytes)> {
 
 /// Returns the deadline index key for the record with the key suffix `suffix`.
 pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), suffix: &[u8]) -> Vec<u8> {
-    layout::deadline_key(tablet, Keyspace::IdempotencyDeadlines, age, suffix)
+    Queue::IDEMPOTENCY.index_key(tablet, age, suffix)
 }
 
 /// Returns true if the group would answer the write from a record instead of executing it, or `None` for a key outside
@@ -373,7 +374,7 @@ impl<S: Store> ApplyContext<'_, S> {
         self.batch.put(&located.at, &versioned(FORMAT, &record));
         self.batch.put(&located.index_key(deadline, version), &[]);
         *self.idempotency_records = self.idempotency_records.wrapping_add(1);
-        self.earliest = self.earliest.into_iter().chain([deadline]).min();
+        self.earliest.lower(Queue::IDEMPOTENCY, deadline);
         // The new record can be its location's first, or precede records that were received from another group.
         let created = self.scratch.idempotency.fronts.entry(located.location).or_insert(NO_RECORDS);
         for front in self.idempotency_fronts.get_mut(&located.location).into_iter().chain([created]) {

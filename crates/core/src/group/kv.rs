@@ -2,6 +2,7 @@
 
 use super::apply::ApplyContext;
 use super::date::{StoredDate, date_of_write};
+use super::expiry::Queue;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::limits::Limits;
 use super::state_machine::StateMachine;
@@ -32,6 +33,7 @@ pub(super) struct KeyMeta {
     pub(super) version: Version,
     /// The expiry time, in the group's log time.
     pub(super) deadline: Option<LogTime>,
+    pub(super) queue: Queue,
     /// The size of the key plus its payload, in bytes.
     pub(super) bytes: u32,
     pub(super) meta_bytes: u8,
@@ -42,9 +44,9 @@ pub(super) struct KeyMeta {
 }
 
 impl KeyMeta {
-    fn new(version: Version, deadline: Option<LogTime>, bytes: u64, extras: Extras) -> Self {
+    fn new(version: Version, deadline: Option<LogTime>, queue: Queue, bytes: u64, extras: Extras) -> Self {
         let (is_bound, has_extras) = (extras.session.is_some(), extras != Extras::default());
-        Self { version, deadline, bytes: bytes as u32, meta_bytes: extras.meta_bytes, is_bound, has_extras }
+        Self { version, deadline, queue, bytes: bytes as u32, meta_bytes: extras.meta_bytes, is_bound, has_extras }
     }
 
     /// Builds the metadata from the store's summary of a value record (its first bytes and its length). Returns `None`
@@ -55,7 +57,7 @@ impl KeyMeta {
             return None;
         }
         let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?);
-        Some(Self::new(Version(u64::from_le_bytes(version)), None, bytes, Extras::default()))
+        Some(Self::new(Version(u64::from_le_bytes(version)), None, Queue::default(), bytes, Extras::default()))
     }
 }
 
@@ -260,6 +262,7 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Ok(condition_failed(index, current));
             }
         }
+        self.command_keys = writes.len();
         let (mut versions, first_change) = (Vec::with_capacity(writes.len()), self.changes.len());
         for (index, write) in writes.iter().enumerate() {
             // The first write uses the operation's version, and each later write allocates a new version.
@@ -321,7 +324,7 @@ impl<S: Store> ApplyContext<'_, S> {
             found = ValueHeader::parse(record).ok_or_else(|| corrupt("a value record")).map(|(head, payload_at)| {
                 let bytes = entry_bytes(key, record.len() - payload_at);
                 let deadline = head.deadline.map(|deadline| location.group_time(deadline));
-                Some(KeyMeta::new(head.version, deadline, bytes, head.extras))
+                Some(KeyMeta::new(head.version, deadline, head.queue, bytes, head.extras))
             });
         })?;
         found
@@ -346,8 +349,16 @@ impl<S: Store> ApplyContext<'_, S> {
         let modified = date_of_write(level, self.state.log_time, Wall(self.clock.0));
         let location = self.scratch.location;
         let stored = deadline.map(|deadline| location.stored_time(deadline));
-        let head =
-            ValueHeader { version, modified: StoredDate::new(modified, level, location), deadline: stored, extras };
+        let queue = deadline.map_or_default(|deadline| {
+            Queue::of_write(level, self.command_keys, deadline.0.saturating_sub(self.state.log_time.0))
+        });
+        let head = ValueHeader {
+            version,
+            modified: StoredDate::new(modified, level, location),
+            deadline: stored,
+            queue,
+            extras,
+        };
         let record = &mut self.scratch.record;
         record.clear();
         head.put_record(payload, record);
@@ -356,15 +367,14 @@ impl<S: Store> ApplyContext<'_, S> {
         if let Some(before) = before {
             self.uncount(before);
         }
-        if let Some(stored) = stored {
+        if let Some((deadline, stored)) = deadline.zip(stored) {
             let position = &self.scratch.key[KEYSPACE_PREFIX..];
-            let at = layout::deadline_key(location.tablet, Keyspace::Deadlines, (stored, version), position);
-            self.batch.put(&at, &[]);
+            self.batch.put(&queue.index_key(location.tablet, (stored, version), position), &[]);
+            self.earliest.lower(queue, deadline);
         }
-        self.earliest = self.earliest.into_iter().chain(deadline).min();
         let bytes = entry_bytes(key, payload.len());
         self.count(Totals { keys: 1, bytes });
-        self.scratch.recent.set(key.bytes(), Some(KeyMeta::new(version, deadline, bytes, extras)));
+        self.scratch.recent.set(key.bytes(), Some(KeyMeta::new(version, deadline, queue, bytes, extras)));
         self.record_change(version, || {
             let value = payload.slice(head.meta_bytes()..);
             let ttl_ms = deadline.map(|deadline| ttl::from_date(deadline, modified, level));
@@ -405,7 +415,7 @@ impl<S: Store> ApplyContext<'_, S> {
             let position = &self.scratch.key[KEYSPACE_PREFIX..];
             let location = self.scratch.location;
             let at = (location.stored_time(deadline), before.version);
-            self.batch.delete(&layout::deadline_key(location.tablet, Keyspace::Deadlines, at, position));
+            self.batch.delete(&before.queue.index_key(location.tablet, at, position));
         }
     }
 }
@@ -429,12 +439,12 @@ mod tests {
         fn summary_matches_record_unless_it_has_deadline(version: u64, deadline: Option<u64>, value: Vec<u8>) {
             let (deadline, extras) = (deadline.map(LogTime), Extras::default());
             let modified = StoredDate::Absolute(LogTime(7));
-            let head = ValueHeader { version: Version(version), modified, deadline, extras };
+            let head = ValueHeader { version: Version(version), modified, deadline, queue: Queue::default(), extras };
             let (key, mut record) = (Key::new("key").unwrap(), Vec::new());
             head.put_record(&value, &mut record);
             let summary = Summary { head: *record.first_chunk().unwrap(), length: record.len() };
             let bytes = entry_bytes(&key, value.len());
-            let whole = KeyMeta::new(head.version, None, bytes, extras);
+            let whole = KeyMeta::new(head.version, None, head.queue, bytes, extras);
             prop_assert_eq!(KeyMeta::from_summary(&key, summary), deadline.is_none().then_some(whole));
         }
     }

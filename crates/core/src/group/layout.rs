@@ -3,11 +3,12 @@
 //! ```text
 //! T tablet keyspace ...         a tablet's data, as one contiguous span
 //!   1 position                                -> value record                          (kv.rs)
-//!   2 deadline version position               -> empty: deadline index of keys         (expiry.rs)
+//!   2 deadline version position               -> empty: deadline of a key in queue 0   (expiry.rs)
 //!   3 position' method key                    -> idempotency record                    (idempotency.rs)
 //!   4 deadline version position' method key   -> empty: deadline index of idempotency records
 //!   5 position' kind attempt                  -> intent or commit record               (txn/records.rs)
 //!   5 position' kind [key]                    -> session or binding                    (txn/records.rs)
+//!   6 queue deadline version position         -> empty: deadline of any other key      (expiry/queue.rs)
 //! R group 0                     replica metadata: name, tablets, group state           (records.rs)
 //! R group 1                     replica's apply state: applied slot, counters          (records.rs)
 //! R group 2 slot part           replica's lane log                                     (lanes.rs)
@@ -49,6 +50,12 @@ pub(super) enum Keyspace {
     Idempotency = 3,
     IdempotencyDeadlines = 4,
     Transactions = 5,
+    QueuedDeadlines = 6,
+}
+
+impl Keyspace {
+    /// The keyspaces of the deadline indexes.
+    pub(super) const INDEXES: [Self; 3] = [Self::Deadlines, Self::IdempotencyDeadlines, Self::QueuedDeadlines];
 }
 
 /// The kinds of record that are stored for each replica, under a key prefix that contains its group ID.
@@ -235,19 +242,7 @@ pub(super) fn each_incoming(
     each_first(read, INCOMING, |number, value| visit(GroupId(number), value))
 }
 
-/// Builds the key of a deadline index entry. `due` is the key suffix of the expiring item. The version makes the index
-/// key unique within a group. `due` makes it unique across groups, because groups that share a tablet may assign the
-/// same versions.
-pub(super) fn deadline_key(tablet: TabletId, space: Keyspace, at: (LogTime, Version), due: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(KEYSPACE_PREFIX + 16 + due.len());
-    begin(&mut key, tablet, space);
-    key.put_u64(at.0.0);
-    key.put_u64(at.1.0);
-    key.extend_from_slice(due);
-    key
-}
-
-/// Parses the suffix of a [`deadline_key`] into the deadline, the version and the suffix of the expiring item.
+/// Parses the end of a deadline index key into the deadline, the version and the suffix of the expiring item.
 pub(super) fn parse_deadline(rest: &[u8]) -> Option<((LogTime, Version), &[u8])> {
     let (deadline, rest) = rest.split_first_chunk()?;
     let (version, due) = rest.split_first_chunk()?;
@@ -303,7 +298,7 @@ pub(super) fn positions(
         let mut key = data_key(tablet, space, &[]);
         match space {
             Keyspace::Idempotency | Keyspace::Transactions => put_ordered_open(&position.0, &mut key),
-            Keyspace::Values | Keyspace::Deadlines | Keyspace::IdempotencyDeadlines => {
+            Keyspace::Values | Keyspace::Deadlines | Keyspace::IdempotencyDeadlines | Keyspace::QueuedDeadlines => {
                 key.extend_from_slice(&position.0)
             }
         }
@@ -360,7 +355,10 @@ pub(super) fn walk(
                     idempotency::shift_record(value, offset_micros, &mut moved);
                     &moved
                 }
-                (_, Keyspace::Values | Keyspace::Deadlines | Keyspace::IdempotencyDeadlines) => {
+                (
+                    _,
+                    Keyspace::Values | Keyspace::Deadlines | Keyspace::IdempotencyDeadlines | Keyspace::QueuedDeadlines,
+                ) => {
                     value::shift_record(value, offset_micros, &mut moved);
                     &moved
                 }

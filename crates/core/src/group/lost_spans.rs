@@ -24,7 +24,7 @@ pub fn touches(span: &StoreSpan, pieces: &[Piece]) -> bool {
     let overlaps = |(start, end): StoreSpan| start < span.1 && span.0 < end;
     pieces.iter().any(|Piece { tablet, range, .. }| {
         // A deadline index is ordered by time, so all replicas that share the tablet read all of it.
-        let indexes = [Keyspace::Deadlines, Keyspace::IdempotencyDeadlines]
+        let indexes = Keyspace::INDEXES
             .map(|space| (layout::data_key(*tablet, space, &[]), layout::keyspace_end(*tablet, space)));
         let records = range.spans().into_iter().flat_map(|(from, to)| {
             [Keyspace::Values, Keyspace::Idempotency, Keyspace::Transactions]

@@ -184,6 +184,7 @@ mod tests {
                 version: Version(tablet),
                 modified: StoredDate::Relative(LogTime(1_000)),
                 deadline: Some(LogTime(9_000)),
+                queue: Default::default(),
                 extras: Extras::default(),
             };
             head.put_record(value, &mut record);

@@ -9,6 +9,7 @@ mod audit;
 
 use super::Rule;
 use super::apply::{ApplyContext, Scratch};
+use super::expiry::{Fronts, SweepBackoff};
 use super::lanes::Lanes;
 use super::layout::{self, ReplicaRecord, corrupt};
 use super::limits::Limits;
@@ -19,7 +20,7 @@ use super::session::MAX_REWRITTEN_BYTES;
 use super::tablet_ids::put_highest_tablet;
 use super::tallies::Tallies;
 use super::txn::TxnTable;
-use super::{Configuration, GroupState, TabletMap, expiry};
+use super::{Configuration, GroupState, TabletMap};
 use crate::codec::Encode;
 use crate::command::CommandOutcome;
 use crate::durable::MergeTarget;
@@ -72,14 +73,15 @@ pub struct StateMachine<S: Store> {
     pub(crate) feed: Feed,
     /// The counts of measured prefixes. They are local to this replica, and a reload drops them.
     pub(crate) tallies: Tallies,
-    next_expiry: Option<LogTime>,
-    /// The earliest deadline that expiry scans skipped because its item is sealed for a range transfer or locked by a
-    /// transaction.
-    held_expiry: Option<LogTime>,
+    /// Where the next scan of each expiry queue starts.
+    pub(super) fronts: Fronts,
+    /// The earliest deadlines that expiry scans skipped because their items are sealed for a range transfer or locked
+    /// by a transaction.
+    pub(super) held_fronts: Fronts,
     /// The deadline index entries that expiry scans skipped because they do not belong to this replica. A later sweep
     /// deletes those that belong to no replica.
     pub(super) skipped: Vec<Vec<u8>>,
-    pub(super) sweep_backoff: expiry::SweepBackoff,
+    pub(super) sweep_backoff: SweepBackoff,
     scratch: Scratch,
     /// True from a store error until the state machine is reloaded. During that time, the in-memory state can contain
     /// changes that never reached the store.
@@ -123,9 +125,8 @@ impl<S: Store> StateMachine<S> {
         };
         let mut machine = Self { stale, ..Self::from_records(store, meta, &apply_state, lanes, transactions) };
         match machine.find_next_expiry() {
-            // Time zero is a safe lower bound.
-            Err(StoreError::Damaged) => machine.next_expiry = Some(LogTime(0)),
-            found => drop(found?),
+            Err(StoreError::Damaged) => {}
+            found => found?,
         }
         Ok(Some(machine))
     }
@@ -171,10 +172,10 @@ impl<S: Store> StateMachine<S> {
             transactions,
             feed: Feed::default(),
             tallies: Tallies::default(),
-            next_expiry: None,
-            held_expiry: None,
+            fronts: Fronts::default(),
+            held_fronts: Fronts::default(),
             skipped: Vec::new(),
-            sweep_backoff: expiry::SweepBackoff::default(),
+            sweep_backoff: SweepBackoff::default(),
             scratch: Scratch::default(),
             stale: false,
         }
@@ -235,38 +236,34 @@ impl<S: Store> StateMachine<S> {
     /// Returns a lower bound on the earliest expiry deadline, or `None` if there is no deadline.
     pub fn next_expiry(&self) -> Option<LogTime> {
         let session = self.transactions.sessions().deadlines().next().map(|(deadline, _)| deadline);
-        self.next_expiry.into_iter().chain(session).chain(self.next_surplus_expiry()).min()
+        self.next_indexed_expiry().into_iter().chain(session).chain(self.next_surplus_expiry()).min()
     }
 
     /// Returns true if any item may have a deadline, even a sealed or locked one.
     pub(crate) fn has_deadlines(&self) -> bool {
-        self.held_expiry.is_some() || self.next_expiry().is_some()
+        self.held_fronts.earliest().is_some() || self.next_expiry().is_some()
     }
 
     /// Like [`Self::next_expiry`], but only for the deadline indexes in the store, which do not list sessions.
     pub(super) fn next_indexed_expiry(&self) -> Option<LogTime> {
-        self.next_expiry
+        self.fronts.earliest()
     }
 
+    /// Makes the next scan of every queue start at `next`.
     pub(super) fn set_next_expiry(&mut self, next: Option<LogTime>) {
-        self.next_expiry = next;
-    }
-
-    pub(super) fn record_held_expiry(&mut self, held: Option<LogTime>) {
-        self.held_expiry = self.held_expiry.into_iter().chain(held).min();
+        self.fronts = Fronts::all(next);
     }
 
     /// Like [`Self::next_indexed_expiry`], but includes the deadlines of sealed and locked items.
     pub(super) fn earliest_expiry(&self) -> Option<LogTime> {
-        self.next_expiry.into_iter().chain(self.held_expiry).min()
+        self.next_indexed_expiry().into_iter().chain(self.held_fronts.earliest()).min()
     }
 
     /// Makes the next expiry scan revisit the items that were skipped as sealed or locked. Does nothing if none of them
     /// can have been unsealed or unlocked.
     fn resume_held_expiry(&mut self, have_locks_changed: bool) {
         if have_locks_changed || self.state.sealed().is_none() && !self.transactions.has_intents() {
-            self.next_expiry = self.earliest_expiry();
-            self.held_expiry = None;
+            self.fronts.merge(std::mem::take(&mut self.held_fronts));
         }
     }
 
@@ -315,9 +312,8 @@ impl<S: Store> StateMachine<S> {
         self.scratch.settle(&self.limits);
         self.resume_held_expiry(self.transactions.changes() != lock_changes);
         if expired {
-            // Ignoring an error is safe: `next_expiry` remains a valid lower bound, and at worst causes a needless
-            // expiry scan.
-            let _ = self.find_next_expiry();
+            // Ignoring an error is safe: the fronts remain lower bounds, and at worst cause a needless expiry scan.
+            let _ = self.advance_due_fronts();
         }
         applied.next_expiry = self.next_expiry();
         Ok(applied)
@@ -347,7 +343,8 @@ impl<S: Store> StateMachine<S> {
             clock: Version(0),
             rewritten_bytes: 0,
             resumed: None,
-            earliest: None,
+            command_keys: 1,
+            earliest: Fronts::default(),
             expired: false,
             before: None,
             configuration: None,
@@ -414,11 +411,11 @@ impl<S: Store> StateMachine<S> {
         if let Some((child, tallies)) = colocated.created.as_mut().zip(inherited) {
             child.tallies = tallies;
         }
-        self.next_expiry = self.next_expiry.into_iter().chain(earliest).min();
+        self.fronts.merge(earliest);
         let applied = ApplyResult {
             through: self.state.applied,
             outcomes,
-            next_expiry: self.next_expiry,
+            next_expiry: self.next_indexed_expiry(),
             log_time: self.state.log_time,
             revision: self.state.revision,
             configuration,

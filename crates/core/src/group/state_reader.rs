@@ -46,6 +46,7 @@ impl<S: Store> StateMachine<S> {
         let mut sections = Vec::new();
         for location in tablets.locations() {
             sections.push(("deadline", Section::Index(Keyspace::Deadlines, location)));
+            sections.push(("deadline", Section::Index(Keyspace::QueuedDeadlines, location)));
             sections.push(("idempotency-deadline", Section::Index(Keyspace::IdempotencyDeadlines, location)));
         }
         sections.extend([
@@ -111,14 +112,15 @@ impl<V: Read> StateReader<V> {
                 let (start, mut result) = (layout::data_key(location.tablet, space, &after), Ok(()));
                 self.view.scan(&start, &layout::keyspace_end(location.tablet, space), &mut |key, value| {
                     let suffix = &key[KEYSPACE_PREFIX..];
-                    let Some((deadline, position, item)) = expiry::parse(space, suffix) else {
+                    let Some(expiry::IndexEntry { stored, position, expiry, .. }) = expiry::IndexEntry::parse(key)
+                    else {
                         result = Err(corrupt("an entry of a deadline index cannot be decoded"));
                         return Visit::Stop;
                     };
                     // Other replicas can share the tablet, and so its index.
                     let is_own = self.tablets.find(&position.0).is_some_and(|piece| piece.location() == location);
                     if is_own.or_bug(Bug::DigestIncludesForeignDeadlines, || true) {
-                        add(&item.to_bytes(), &location.group_time(deadline).0.to_be_bytes());
+                        add(&expiry.to_bytes(), &location.group_time(stored).0.to_be_bytes());
                     }
                     count(suffix, value)
                 })?;

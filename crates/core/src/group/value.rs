@@ -8,9 +8,10 @@
 //! ```
 //!
 //! A record has the first format that can hold it. Only extended puts lead to format 4. The highest bit of the format
-//! is set if `modified` is [absolute](StoredDate).
+//! is set if `modified` is [absolute](StoredDate). The four bits below it hold the deadline's expiry [`Queue`].
 
 use super::date::StoredDate;
+use super::expiry::Queue;
 use super::tablets::{Location, shifted};
 use crate::attributes::{Attributes, Lifetime, OnEnd};
 use crate::planted::{self, Bug};
@@ -24,6 +25,7 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_DEADLINE: u8 = 2;
 const FORMAT_WITH_SESSION: u8 = 3;
 const FORMAT_WITH_FLAGS: u8 = 4;
+const FORMAT_BITS: u32 = 3;
 const ABSOLUTE_DATE: u8 = 0x80;
 
 /// The header length of a [`FORMAT`] record, in bytes.
@@ -47,6 +49,8 @@ pub(super) struct ValueHeader {
     pub(super) version: Version,
     pub(super) modified: StoredDate,
     pub(super) deadline: Option<LogTime>,
+    /// The queue that has the index entry of the deadline. It is the default if there is no deadline.
+    pub(super) queue: Queue,
     pub(super) extras: Extras,
 }
 
@@ -117,7 +121,7 @@ impl ValueHeader {
             StoredDate::Absolute(date) => (ABSOLUTE_DATE, date),
             StoredDate::Relative(date) => (0, date),
         };
-        out.push(format | date_bit);
+        out.push(format | self.queue.number() << FORMAT_BITS | date_bit);
         out.put_u64_le(self.version.0);
         out.put_u64_le(modified.0);
         if format == FORMAT_WITH_FLAGS {
@@ -137,8 +141,9 @@ impl ValueHeader {
         let (format, version, modified) = (fixed.get_u8(), Version(fixed.get_u64_le()), LogTime(fixed.get_u64_le()));
         let modified =
             if format & ABSOLUTE_DATE == 0 { StoredDate::Relative(modified) } else { StoredDate::Absolute(modified) };
-        let plain = Self { version, modified, deadline: None, extras: Extras::default() };
-        let (flags, meta_bytes) = match format & !ABSOLUTE_DATE {
+        let queue = Queue::from_bits(format >> FORMAT_BITS);
+        let plain = Self { version, modified, deadline: None, queue, extras: Extras::default() };
+        let (flags, meta_bytes) = match format & ((1 << FORMAT_BITS) - 1) {
             FORMAT => return Some((plain, HEADER_BYTES)),
             FORMAT_WITH_DEADLINE => (HAS_DEADLINE, 0),
             FORMAT_WITH_SESSION => (HAS_SESSION, 0),
@@ -212,8 +217,14 @@ mod tests {
             [(1, None, None, &[][..]), (2, Some(LogTime(9)), None, &[9]), (3, None, session, &[7, 8])]
         {
             let (extras, mut record) = (Extras { session, ..Extras::default() }, Vec::new());
-            ValueHeader { version: Version(5), modified: StoredDate::Relative(LogTime(6)), deadline, extras }
-                .put_record(b"v", &mut record);
+            ValueHeader {
+                version: Version(5),
+                modified: StoredDate::Relative(LogTime(6)),
+                deadline,
+                queue: Queue::default(),
+                extras,
+            }
+            .put_record(b"v", &mut record);
             let numbers = [5_u64, 6].iter().chain(fields).flat_map(|number| number.to_le_bytes());
             assert_eq!(record, Vec::from_iter([format].into_iter().chain(numbers).chain(*b"v")));
         }
@@ -223,7 +234,7 @@ mod tests {
         #[test]
         fn record_round_trips_and_shifts_and_truncated_header_fails(
             [deadline, nonce, created]: [Option<u32>; 3], on_end in 0..3_usize, meta: Option<u8>, value: Vec<u8>,
-            is_absolute: bool,
+            is_absolute: bool, queue: u8,
         ) {
             let extras = Extras {
                 session: nonce.map(|nonce| SessionId { nonce: nonce.into(), created: Version(5) }),
@@ -235,7 +246,8 @@ mod tests {
                 let deadline = deadline.map(|deadline| LogTime(u64::from(deadline) + offset));
                 let relative = StoredDate::Relative(LogTime(6 + offset));
                 let modified = if is_absolute { StoredDate::Absolute(LogTime(6)) } else { relative };
-                ValueHeader { version: Version(u64::MAX - 1), modified, deadline, extras }
+                let queue = Queue::from_bits(queue);
+                ValueHeader { version: Version(u64::MAX - 1), modified, deadline, queue, extras }
             };
             let payload = [&vec![7; extras.meta_bytes.into()][..], &value].concat();
             let (mut record, mut moved) = (Vec::new(), Vec::new());

@@ -5,9 +5,10 @@ use crate::transactions::fixtures::{add, commit, each, id, key, lock, prepare, r
 use crate::transactions::ring::{FIRST, Ring, SECOND};
 use bytes::Bytes;
 use scatter_core::Input;
+use scatter_core::codec::Decode;
 use scatter_core::effects::ApplierTask;
 use scatter_core::entry::EntryKind;
-use scatter_core::group::{ExpiryList, Limits};
+use scatter_core::group::{Expiry, ExpiryList, Limits};
 use scatter_core::txn::{Action, OpResult, Routes, TxnOutcome};
 use scatter_core::types::{FeatureLevel, GroupId};
 
@@ -106,6 +107,36 @@ fn overlapping_readers_do_not_keep_a_key_alive() {
     let TxnOutcome::Prepared { vote, .. } = ring.send(&reader(2)) else { panic!() };
     assert_eq!(vote.then.results, [(0, OpResult::Got { row: None })]);
     ring.settle();
+}
+
+/// The batch spans two groups, so the first writes its keys in a `Resolve` and the second in the `Commit`.
+#[test]
+fn single_key_passes_an_earlier_batch_from_level_10() {
+    let changes: [fn(&mut Ring); 4] = [|_| {}, Ring::restart, |ring| ring.split(&key(95)), |ring| ring.merge(SECOND)];
+    for (level, passes) in [(FeatureLevel::HISTORY, true), (FeatureLevel::GROWTH, false)] {
+        for change in changes {
+            let mut ring = Ring::with(&[50], Limits::default(), level);
+            let put = |ttl_ms| Action::Put { value: "v".into(), ttl_ms: Some(ttl_ms) };
+            let all = Vec::from_iter(0..100);
+            ring.run(each(&all, put(1_000))).unwrap();
+            ring.settle();
+            for single in [40, 90] {
+                ring.run(each(&[single], put(2_000))).unwrap();
+            }
+            change(&mut ring);
+            advance(&mut ring, 3_000);
+            ring.audit();
+            for single in [key(40), key(90)] {
+                let group = ring.owner(&single).unwrap();
+                let listed = Vec::<Expiry>::from_all(due(&mut ring, group)).unwrap();
+                let place = listed.iter().position(|it| matches!(it, Expiry::Key { key, .. } if *key == single));
+                assert_eq!(place.unwrap() < 4, passes, "{place:?}");
+            }
+            expire(&mut ring);
+            ring.audit();
+            assert_eq!(ring.values(&all), ["-"; 100]);
+        }
+    }
 }
 
 /// A client may write a row back with the TTL that it has read, and zero is not a valid TTL.

@@ -140,7 +140,8 @@ impl CommittedWrite {
         let deadline_after = |ttl_ms: Option<u64>| Some(deadline(self.location, now, ttl_ms?));
         let record = |payload: &[u8], deadline, extras| {
             let (mut record, modified) = (Vec::new(), self.modified);
-            ValueHeader { version: self.version, modified, deadline, extras }.put_record(payload, &mut record);
+            ValueHeader { version: self.version, modified, deadline, queue: Default::default(), extras }
+                .put_record(payload, &mut record);
             record
         };
         let counter = |number: i64, deadline| record(number.to_string().as_bytes(), deadline, Extras::default());

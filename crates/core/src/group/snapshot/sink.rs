@@ -17,7 +17,6 @@ use crate::ops::OperationId;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
 use crate::store::{Batch, BulkLoad, Store, StoreError};
-use crate::time::LogTime;
 use crate::types::{GroupId, ReplicaName, Slot, TabletId};
 use bytes::{Buf, Bytes};
 use std::sync::Arc;
@@ -375,11 +374,8 @@ impl<S: Store> SnapshotSink<S> {
         put_records(&mut batch, &meta, &apply_state);
         self.store.write(batch)?;
         let mut machine = StateMachine::from_records(self.store, meta, &apply_state, lanes, transactions);
-        if machine.find_next_expiry().is_err() {
-            // The snapshot is already installed, so return success even though the next expiry time could not be read.
-            // Time zero is a safe lower bound on the next expiry.
-            machine.set_next_expiry(Some(LogTime(0)));
-        }
+        // The snapshot is already installed, so return success even if the next expiry time cannot be read.
+        let _ = machine.find_next_expiry();
         Ok(machine)
     }
 
@@ -448,7 +444,7 @@ fn decode_value(
     let (head, payload_at) = ValueHeader::parse(&record).ok_or(DecodeError::Invalid("a value record"))?;
     if let Some(deadline) = head.deadline {
         let at = (deadline, head.version);
-        batch.put(&layout::deadline_key(progress.tablet, Keyspace::Deadlines, at, &position.0), &[]);
+        batch.put(&head.queue.index_key(progress.tablet, at, &position.0), &[]);
     }
     progress.keys += 1;
     progress.bytes += kv::entry_bytes(&key, record.len() - payload_at);

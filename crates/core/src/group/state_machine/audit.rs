@@ -2,10 +2,11 @@
 
 use super::StateMachine;
 use crate::codec::Encode;
+use crate::group::expiry::{Fronts, IndexEntry, Queue};
 use crate::group::layout::{self, Keyspace, corrupt};
 use crate::group::txn::TxnTable;
 use crate::group::value::ValueHeader;
-use crate::group::{GroupState, expiry, idempotency, kv};
+use crate::group::{GroupState, idempotency, kv};
 use crate::ops::Pending;
 use crate::ring::HASH_BYTES;
 use crate::store::{Store, StoreError, Visit};
@@ -39,7 +40,8 @@ impl<S: Store> StateMachine<S> {
             lane.encode(&mut out);
         }
         hash.update(&out);
-        let mut audit = Audit::default();
+        let mut audit = Audit { fronts: self.fronts, ..Audit::default() };
+        audit.fronts.merge(self.held_fronts);
         // Skip the range that is sealed (frozen) for a range transfer. On some nodes, the transfer's target group may
         // already have taken over that data and changed it.
         let sealed = self.state.pending.as_ref().and_then(Pending::sealed);
@@ -65,15 +67,14 @@ impl<S: Store> StateMachine<S> {
         stored.commit_records().for_each(|record| hash.update(&record.to_bytes()));
         sessions(&stored).for_each(|session| hash.update(&session));
         for location in tablets.locations() {
-            for space in [Keyspace::Deadlines, Keyspace::IdempotencyDeadlines] {
+            for space in Keyspace::INDEXES {
                 let (start, end) =
                     (layout::data_key(location.tablet, space, &[]), layout::keyspace_end(location.tablet, space));
                 self.store.scan(&start, &end, &mut |key, _| {
-                    let suffix = &key[layout::KEYSPACE_PREFIX..];
-                    match expiry::parse(space, suffix).zip(layout::parse_deadline(suffix)) {
-                        Some(((stored, position, _), ((_, version), due))) => {
+                    match IndexEntry::parse(key) {
+                        Some(IndexEntry { queue, stored, version, due, position, .. }) => {
                             if tablets.find(&position.0).is_some_and(|piece| piece.location() == location) {
-                                audit.index(space, (location.group_time(stored), version), due);
+                                audit.index(queue, (location.group_time(stored), version), due);
                             }
                         }
                         None => audit.is_corrupt = true,
@@ -83,7 +84,7 @@ impl<S: Store> StateMachine<S> {
             }
         }
         audit.counted = self.state.has_exact_counts && sealed.is_none();
-        audit.check(&self.state, self.idempotency_records, self.earliest_expiry())?;
+        audit.check(&self.state, self.idempotency_records)?;
         Ok(hash.digest())
     }
 }
@@ -97,7 +98,9 @@ struct Audit {
     idempotency_records: u64,
     wanted: u64,
     found: u64,
-    earliest: Option<LogTime>,
+    /// The cached lower bounds of the queues.
+    fronts: Fronts,
+    has_entry_before_front: bool,
     is_corrupt: bool,
     /// True if the counters must be exact.
     counted: bool,
@@ -112,29 +115,29 @@ impl Audit {
                     self.keys += 1;
                     self.bytes += kv::entry_bytes(&key, value.len() - at);
                     if let Some(deadline) = head.deadline {
-                        self.want(Keyspace::Deadlines, (deadline, head.version), suffix);
+                        self.want(head.queue, (deadline, head.version), suffix);
                     }
                 }
                 _ => self.is_corrupt = true,
             }
         } else if let Ok(record) = idempotency::Record::parse(Bytes::copy_from_slice(value)) {
             self.idempotency_records += 1;
-            self.want(Keyspace::IdempotencyDeadlines, (record.deadline, record.version), suffix);
+            self.want(Queue::IDEMPOTENCY, (record.deadline, record.version), suffix);
         } else {
             self.is_corrupt = true;
         }
     }
 
-    fn want(&mut self, space: Keyspace, age: (LogTime, Version), due: &[u8]) {
-        self.wanted = self.wanted.wrapping_add(audit_hash(space, age, due));
+    fn want(&mut self, queue: Queue, age: (LogTime, Version), due: &[u8]) {
+        self.wanted = self.wanted.wrapping_add(audit_hash(queue, age, due));
     }
 
-    fn index(&mut self, space: Keyspace, age: (LogTime, Version), due: &[u8]) {
-        self.found = self.found.wrapping_add(audit_hash(space, age, due));
-        self.earliest = self.earliest.into_iter().chain([age.0]).min();
+    fn index(&mut self, queue: Queue, age: (LogTime, Version), due: &[u8]) {
+        self.found = self.found.wrapping_add(audit_hash(queue, age, due));
+        self.has_entry_before_front |= self.fronts.of(queue).is_none_or(|front| front > age.0);
     }
 
-    fn check(&self, state: &GroupState, idempotency_records: u64, next: Option<LogTime>) -> Result<(), StoreError> {
+    fn check(&self, state: &GroupState, idempotency_records: u64) -> Result<(), StoreError> {
         if self.is_corrupt {
             return Err(corrupt("a record or an index entry cannot be decoded"));
         }
@@ -145,15 +148,15 @@ impl Audit {
         if self.counted && (self.keys, self.bytes, self.idempotency_records) != counters {
             return Err(corrupt("the counters do not match the data"));
         }
-        if self.earliest.is_some_and(|earliest| next.is_none_or(|next| next > earliest)) {
+        if self.has_entry_before_front {
             return Err(corrupt("a deadline is earlier than the cached lower bound"));
         }
         Ok(())
     }
 }
 
-fn audit_hash(space: Keyspace, age: (LogTime, Version), due: &[u8]) -> u64 {
-    let key = layout::deadline_key(TabletId(0), space, age, due);
+fn audit_hash(queue: Queue, age: (LogTime, Version), due: &[u8]) -> u64 {
+    let key = queue.index_key(TabletId(0), age, due);
     xxh3_64_with_seed(&key, 0)
 }
 

@@ -5,6 +5,7 @@ mod reshape;
 use super::*;
 use crate::command::{Command, Condition, Idempotency, Operation, Outcome};
 use crate::entry::{EntryClock, EntryKind};
+use crate::group::expiry::MAX_SKIPPED;
 use crate::group::layout::Keyspace;
 use crate::group::{Correction, Expiry, Member, Piece, Role, SnapshotSink, kv};
 use crate::ring::{Key, KeyRange, Position};
@@ -148,20 +149,18 @@ fn eviction_scans_the_index_of_a_location_without_records_once() {
 }
 
 #[test]
-fn expiry_scan_ends_at_the_next_known_deadline() {
+fn expiry_scans_only_the_queues_that_are_due() {
     let store = MapStore::new();
     let mut machine = replica(&store, 1, range(0, 0), vec![(range(0, 0), 3, 500)]);
     fill_expiring(&mut machine, 200, 1);
-    // This store has no tombstones. A malformed entry stands in for them, because a scan that reaches it fails. The
-    // clock offset places it after all keys.
+    // This store has no tombstones. A malformed entry stands in for them, because a scan that reaches it fails.
     let first = machine.next_expiry().unwrap();
     let mut batch = <MapStore as Store>::Batch::default();
     batch.put(&crate::group::idempotency::index_key(TabletId(3), (first, Version(0)), &[]), &[]);
     store.write(batch).unwrap();
-    assert_eq!(machine.expired_at(first, 1_000).unwrap().len(), 100);
-    machine.find_next_expiry().unwrap();
-    assert_eq!(machine.next_expiry(), Some(first));
-    assert!(machine.expired_at(LogTime(u64::MAX), 1_000).is_err(), "a scan past the last key reaches the entry");
+    assert_eq!(expire_all(&mut machine).len(), 200);
+    assert_eq!(machine.next_expiry(), None);
+    assert!(machine.find_next_expiry().is_err(), "a search of all queues reaches the entry");
 }
 
 #[test]
@@ -450,7 +449,7 @@ fn shared_deadline_index() -> (MapStore, StateMachine<MapStore>, StateMachine<Ma
     let store = MapStore::new();
     let mut high = replica(&store, 2, range(0x80, 0x00), vec![(range(0x80, 0x00), 3, 0)]);
     fill_expiring(&mut high, 20_000, 1);
-    assert!(high.state.keys > 2 * super::expiry::MAX_SKIPPED as u64);
+    assert!(high.state.keys > 2 * MAX_SKIPPED as u64);
     let mut low = replica(&store, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 3, 500)]);
     fill_expiring(&mut low, 100, 1_000);
     let last = low.state.log_time.after_micros(1_000_000);
@@ -473,7 +472,7 @@ fn foreign_index_entries_are_skipped_in_bounded_steps() {
         assert!(low.next_expiry().unwrap() > known && low.next_expiry().unwrap() <= last, "each scan advances");
         scans += 1;
     };
-    assert!(scans > 1 && scans <= 1 + high.state.keys / super::expiry::MAX_SKIPPED as u64, "{scans} scans");
+    assert!(scans > 1 && scans <= 1 + high.state.keys / MAX_SKIPPED as u64, "{scans} scans");
     assert_eq!(due.len() as u64, low.state.keys);
     low.full_fingerprint().unwrap();
     // Skipped index entries that belong to another replica are kept.

@@ -171,6 +171,7 @@ impl<S: Store> ApplyContext<'_, S> {
             return Ok(TxnOutcome::Cut { at: part.steps.len() as u16 });
         }
         if vote.error.is_none() {
+            self.command_keys = part.steps.len();
             for steps in part.by_key() {
                 steps.write(branch).map_or(Ok(()), |action| self.write(steps.key(), action, version))?;
             }
@@ -200,6 +201,7 @@ impl<S: Store> ApplyContext<'_, S> {
             self.state.revision = self.state.revision.max(decision.version);
         }
         self.next_version();
+        self.command_keys = keys.len();
         let (served, remaining): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| self.serves(key));
         for key in served {
             let Some(intent) = self.transactions.remove_intent(&key, id) else { continue };

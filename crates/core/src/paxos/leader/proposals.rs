@@ -65,7 +65,7 @@ impl Leading<'_> {
             Some(Refused::Overloaded)
         } else if command.len() > MAX_ENTRY_BYTES - ENTRY_MARGIN {
             Some(Refused::Invalid("the command is larger than an entry".to_owned()))
-        } else if !self.leader.expiring.admit(&command, cx.now.instant) {
+        } else if !self.leader.expiring.admit(&command) {
             Some(Refused::Overloaded)
         } else {
             None
