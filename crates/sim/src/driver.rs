@@ -207,6 +207,11 @@ impl World {
             self.recheck_acknowledged(apply.group)?;
             self.queue_work(host, Work::Apply(apply));
         }
+        for apply in self.hosts[host].process.iter().flat_map(|process| process.node.withheld_applies()) {
+            for (slot, entry) in &apply.entries {
+                self.observer.on_decided(host, apply.group, *slot, entry)?;
+            }
+        }
         self.check_proposals(host, &accepts)?;
         self.check_configuration_slot(host, &accepts)?;
         self.check_advances(host, &accepts)?;
