@@ -113,8 +113,10 @@ impl World {
                 self.admit(host, request, group, command)
             }
             ClientRequest::Read { key, stale } => {
+                // A witness shows its data to such reads on purpose, but the final check knows none of its writes.
+                let may_show = !stale || !self.observer.is_lost_host(host);
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-                let Some(group) = process.find(&key) else {
+                let Some(group) = process.find(&key).filter(|_| may_show) else {
                     let refused = self.with_redirect(host, Some(key.position()), Refused::NoReplica);
                     self.reply_to_client(host, worker, attempt, Answer::Refused(refused));
                     return Ok(());

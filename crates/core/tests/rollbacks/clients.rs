@@ -77,7 +77,8 @@ fn leaders(cluster: &Cluster) -> Vec<(char, GroupId)> {
 fn stores(cluster: &Cluster, node: char, key: &str) -> bool {
     let (host, parsed) = (&cluster.hosts[&node], Key::new(key.as_bytes().to_vec()).expect("a key"));
     let Some(process) = &host.process else { return false };
-    let owns = |group: &GroupId| process.applier.state(*group).is_some_and(|it| it.range.contains_bytes(key.as_bytes()));
+    let owns =
+        |group: &GroupId| process.applier.state(*group).is_some_and(|it| it.range.contains_bytes(key.as_bytes()));
     let mut tablets = process.node.groups().filter(owns).filter_map(|group| process.applier.readable_tablets(group));
     tablets.any(|tablets| group::read(&host.store, &tablets, &parsed).expect("a readable store").is_some())
 }

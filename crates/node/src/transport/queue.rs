@@ -182,6 +182,18 @@ mod tests {
     }
 
     #[test]
+    fn pinned_frames_precede_the_unsent_ones_and_outlast_an_overflow() {
+        let mut queue = FrameQueue::new(QueueLimits { frames: 2, bytes: 100 });
+        (0..2).for_each(|tag| _ = queue.push_newest(frame(tag, 10)));
+        queue.advance(4);
+        (7..9).for_each(|tag| queue.pin(frame(tag, 10)));
+        assert_eq!(tags(&queue), [0, 7, 8, 1]);
+        assert_eq!(queue.advance(16), 2);
+        assert_eq!((queue.push_newest(frame(2, 10)), queue.push_newest(frame(3, 10))), (1, 1));
+        assert_eq!(tags(&queue), [8, 3]);
+    }
+
+    #[test]
     fn full_queue_rejects_frame() {
         let mut queue = FrameQueue::new(QueueLimits { frames: 2, bytes: 100 });
         assert!(queue.push(frame(0, 1000)), "an empty queue takes any frame");

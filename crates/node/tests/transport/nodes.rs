@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_core::codec::Decode;
-use scatter_core::lineage::Progress;
+use scatter_core::lineage::{Ledger, Progress};
 use scatter_core::types::{ClusterId, NodeId, RequestId};
 use scatter_node::transport::{
     ClientService, Gatekeeper, IncomingRequest, PeerSink, Transport, TransportConfig, check_introduction, check_target,
@@ -126,6 +126,7 @@ impl Node {
             boots: RefCell::default(),
             refusals: RefCell::default(),
             progress: Cell::new(None),
+            ledger: RefCell::new(None),
             changed: Notify::new(),
         });
         let (sink, service) = (Rc::<Sink>::default(), Arc::<Service>::default());
@@ -168,6 +169,7 @@ pub(crate) struct MockGatekeeper {
     boots: RefCell<HashMap<NodeId, (u64, u64)>>,
     refusals: RefCell<Vec<Refused>>,
     pub(crate) progress: Cell<Option<Progress>>,
+    pub(crate) ledger: RefCell<Option<Arc<Ledger>>>,
     changed: Notify,
 }
 
@@ -214,6 +216,10 @@ impl Gatekeeper for MockGatekeeper {
         self.progress.get()
     }
 
+    fn ledger(&self) -> Option<Arc<Ledger>> {
+        self.ledger.borrow().clone()
+    }
+
     fn check(&self, hello: &PeerHello, _: &Bytes) -> Result<(), Refused> {
         check_introduction(&self.identity(), &hello.from)?;
         self.check_boot(&hello.from)
@@ -235,6 +241,8 @@ impl Gatekeeper for MockGatekeeper {
 #[derive(Default)]
 pub(crate) struct Sink {
     frames: RefCell<Vec<(NodeId, Channel, u32)>>,
+    /// The number of a frame that closes its connection.
+    pub(crate) refused: Cell<Option<u32>>,
     changed: Notify,
 }
 
@@ -257,7 +265,7 @@ impl PeerSink for Sink {
         let number = u32::decode(&mut frame).expect("a number");
         assert!(frame.iter().all(|byte| *byte == 0xaa), "a corrupt frame");
         self.frames.borrow_mut().push((from, channel, number));
-        true
+        self.refused.get() != Some(number)
     }
 
     fn batch_end(&self, _from: NodeId) -> bool {

@@ -2,10 +2,15 @@
 
 use super::nodes::{Node, config, identity, local, payload, raw_peer, read_frames, until};
 use super::{ALICE, BOB, closed};
+use scatter_core::codec::Decode;
+use scatter_core::lineage::{Ledger, VoteRecord};
+use scatter_core::message::PeerMessage;
+use scatter_core::time::Wall;
 use scatter_core::types::NodeId;
 use scatter_node::transport::{QueueLimits, SendResult, TransportConfig};
 use scatter_wire::handshake;
-use scatter_wire::{Channel, Hello};
+use scatter_wire::{Channel, FrameBuffer, Hello};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -40,6 +45,62 @@ async fn fill_bulk(node: &Node) -> u32 {
         tokio::task::yield_now().await;
     }
     taken
+}
+
+/// Reads `count` frames. Describes a ledger by its nodes, and any other frame by its number.
+async fn describe_frames(stream: &mut TcpStream, buffer: &mut FrameBuffer, count: usize) -> Vec<String> {
+    let mut described = Vec::new();
+    while described.len() < count {
+        let Some(mut frame) = buffer.next_frame().expect("a frame") else {
+            assert_ne!(stream.read_buf(buffer.space()).await.expect("read"), 0, "closed after {described:?}");
+            continue;
+        };
+        described.push(match PeerMessage::from_all(frame.clone()) {
+            Ok(PeerMessage::Ledger { changes }) => {
+                format!("{:?}", Vec::from_iter(changes.records.iter().map(|it| it.node.0)))
+            }
+            _ => u32::decode(&mut frame).expect("a number").to_string(),
+        });
+    }
+    described
+}
+
+#[test]
+fn changes_of_the_ledger_precede_the_frames_of_each_connection() {
+    local(async {
+        let (alice, mut ledger) = (Node::start(ALICE, config()), Ledger::default());
+        let mut learn = |node| {
+            ledger.insert(VoteRecord { node: NodeId(node), last: 1, blanks: Vec::new(), at: Wall(0) }, None);
+            alice.gatekeeper.ledger.replace(Some(Arc::new(ledger.clone())));
+        };
+        learn(7);
+        let (control, bulk) = two_channels(&alice).await;
+        for (channel, node, mut stream) in [(Channel::Control, 8, control), (Channel::Bulk, 9, bulk)] {
+            let buffer = &mut FrameBuffer::new(1 << 20);
+            assert_eq!(describe_frames(&mut stream, buffer, 2).await, ["[7]", "0"]);
+            alice.transport.queue(BOB, channel, payload(1, 10));
+            learn(node);
+            alice.transport.flush();
+            alice.transport.send(BOB, channel, payload(2, 10));
+            let changes = format!("{:?}", Vec::from_iter(8..=node));
+            assert_eq!(describe_frames(&mut stream, buffer, 3).await, [&changes, "1", "2"]);
+        }
+    });
+}
+
+#[test]
+fn refused_frame_is_the_last_of_its_connection() {
+    local(async {
+        let bob = Node::start(BOB, config());
+        bob.sink.refused.set(Some(1));
+        for channel in [Channel::Control, Channel::Bulk] {
+            let mut stream = raw_peer(&bob, ALICE, channel).await;
+            let frames = Vec::from_iter((0..3).flat_map(|number| payload(number, 10).to_bytes()));
+            stream.write_all(&frames).await.expect("written");
+            closed(&mut stream).await;
+            assert_eq!(bob.sink.numbers(ALICE, channel), [0, 1]);
+        }
+    });
 }
 
 #[test]

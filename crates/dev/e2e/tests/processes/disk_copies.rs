@@ -164,6 +164,53 @@ fn late_witness_keeps_the_lost_write_and_doctor_reports_it() {
     put_with_retries(cluster.nodes[1].http, "balance", b"new");
 }
 
+/// Splits the group without the second node, stops all nodes, and restores the third node's disk from before the split.
+fn lose_a_split(cluster: &mut Cluster, operator: &Operator) {
+    put_with_retries(cluster.nodes[0].http, "balance", b"old");
+    let (group, _) = cluster.group();
+    cluster.nodes[1].kill();
+    let copy = snapshot_of(cluster, 2);
+    put_with_retries(cluster.nodes[0].http, "balance", b"acknowledged");
+    operator.run_operation(&group, "split", r#"{"at":"01"}"#);
+    put_with_retries(cluster.nodes[0].http, "balance", b"in the child");
+    [2, 0].into_iter().for_each(|index| cluster.nodes[index].kill());
+    restore(&cluster.nodes[2], &copy);
+}
+
+#[test]
+fn witness_of_a_lost_split_is_held_and_changes_nothing() {
+    let mut cluster = Cluster::start(3);
+    let operator = Operator { admin: cluster.start_admin() };
+    lose_a_split(&mut cluster, &operator);
+    cluster.nodes[1..].iter_mut().for_each(Member::start);
+    put_with_retries(cluster.nodes[1].http, "balance", b"new");
+
+    cluster.nodes[0].start();
+    wait_for_problem(&cluster.nodes[0], "it may hold writes that the cluster lost");
+    assert_eq!(value(&cluster.nodes[0], "balance?consistency=any"), "in the child");
+    for node in &cluster.nodes[1..] {
+        assert_eq!(value(node, "balance"), "new");
+        assert_eq!(node.status()["replicas"].as_array().map(Vec::len), Some(1));
+    }
+}
+
+#[test]
+fn node_that_has_lost_a_split_resumes_once_it_is_revived() {
+    let mut cluster = Cluster::start(3);
+    let operator = Operator { admin: cluster.start_admin() };
+    lose_a_split(&mut cluster, &operator);
+    cluster.nodes[0].start();
+    wait_for_problem(&cluster.nodes[0], "no leader");
+    cluster.nodes[2].start();
+    wait_for_problem(&cluster.nodes[2], "a split, merge or change of members that the disk lacks");
+
+    cluster.nodes.iter_mut().filter(|node| node.is_running()).for_each(|node| assert!(node.terminate().success()));
+    assert!(revive(&cluster.nodes[2].data, &["--unsafe"]).status.success());
+    cluster.nodes.iter_mut().for_each(Member::start);
+    assert_eq!(value(&cluster.nodes[0], "balance"), "in the child");
+    put_with_retries(cluster.nodes[2].http, "balance", b"new");
+}
+
 /// Follows "Restore all volumes from snapshots" in `docs/how-to/disk-copies.md`.
 #[test]
 fn cluster_starts_from_snapshots_of_different_moments() {

@@ -75,7 +75,7 @@ impl Observer {
         _ = if is_lost { lost_hosts.insert(host) } else { lost_hosts.remove(&host) };
     }
 
-    fn is_lost_host(&self, host: usize) -> bool {
+    pub(crate) fn is_lost_host(&self, host: usize) -> bool {
         self.rollback.as_ref().is_some_and(|rollback| rollback.lost_hosts.contains(&host))
     }
 
