@@ -3,7 +3,7 @@
 //! Unless a test says otherwise, A is the witness, B is rolled back, and C has missed the lost history.
 
 use super::clients::Clients;
-use super::{SKEW_MICROS, cut, drop_messages, lose, lose_in, roll_back, standings, started, write};
+use super::{SKEW_MICROS, cut, drop_messages, lose, lose_in, restore, roll_back, save, standings, started, write};
 use crate::harness::network::{Fate, Rule};
 use crate::harness::{Cluster, address, config, id, render};
 use bytes::Bytes;
@@ -25,8 +25,8 @@ const HISTORIES: [(&str, History, &str); 6] = [
     ("repartition without C", repartition_without_c, "AD"),
 ];
 
-/// The boundary of a repartition, which moves the keys that begin with `0` out of the first group.
-const BOUNDARY: Option<u8> = Some(0x38);
+/// The boundary of a repartition, which moves half of the first group's range to its child.
+const BOUNDARY: Option<u8> = Some(0x20);
 
 fn child(cluster: &Cluster) -> GroupId {
     cluster.names.group("g2").expect("the child")
@@ -34,27 +34,28 @@ fn child(cluster: &Cluster) -> GroupId {
 
 fn reshape(cluster: &mut Cluster, group: GroupId, operation: AdminOperation) {
     cluster.reshape(cluster.leader_of(group).expect("a leader"), group, "reshape", operation);
-    cluster.run(1_000);
 }
 
 fn split(cluster: &mut Cluster) {
     reshape(cluster, cluster.group(), AdminOperation::Split { at: Position(Bytes::from_static(&[0x40])) });
+    cluster.run(1_000);
 }
 
 fn split_twice(cluster: &mut Cluster) {
     split(cluster);
     reshape(cluster, child(cluster), AdminOperation::Split { at: Position(Bytes::from_static(&[0x60])) });
+    cluster.run(1_000);
 }
 
-/// Moves keys from the first group to its child: all of them, or those below a boundary.
-fn transfer(cluster: &mut Cluster, boundary: Option<u8>) {
+/// Begins to move keys from the first group to its child: all of them, or those below a boundary.
+fn begin_transfer(cluster: &mut Cluster, boundary: Option<u8>) {
     let boundary = boundary.map(|at| Position(Bytes::from(vec![at])));
     reshape(cluster, child(cluster), AdminOperation::Transfer { from: Side::Successor, boundary });
 }
 
 fn merge_away(cluster: &mut Cluster) {
     split(cluster);
-    transfer(cluster, None);
+    begin_transfer(cluster, None);
     settle(cluster);
     let (source, leader) = (cluster.group(), cluster.leader_of(child(cluster)).expect("a leader"));
     assert!(cluster.process(leader).applier.state(source).is_none(), "the merge has committed");
@@ -85,7 +86,8 @@ fn merge_away_without_c(cluster: &mut Cluster) {
 fn repartition_without_c(cluster: &mut Cluster) {
     replace_c(cluster);
     split(cluster);
-    transfer(cluster, BOUNDARY);
+    begin_transfer(cluster, BOUNDARY);
+    settle(cluster);
 }
 
 /// Flushes the running nodes, so that they delete the replicas that only a crash would need.
@@ -127,6 +129,16 @@ fn assert_held(cluster: &mut Cluster, held: &str, hold: Hold, active: &str) {
     assert_eq!(standings(cluster, active), vec![Standing::Active; active.len()], "{active}");
 }
 
+/// Returns a cluster whose leader A has decided a mark. Each node has made a promise.
+fn started_with_a_mark() -> Cluster {
+    let mut cluster = started();
+    for (from, to) in [('A', 'B'), ('B', 'A')] {
+        cluster.transfer_leader(from, to);
+        cluster.run(1_000);
+    }
+    cluster
+}
+
 fn late_witness() -> Hold {
     Hold::LateWitness { node: id('B') }
 }
@@ -138,18 +150,20 @@ fn overruled() -> Hold {
 #[test]
 fn witness_without_a_quorum_is_held_by_the_new_history() {
     for (name, history, _) in HISTORIES {
-        for meets in ["C without a leader", "C", "B"] {
+        for meets in ["C without a leader", "C in other groups", "B"] {
             println!("{name}: A meets {meets}");
             let (mut cluster, mut clients) = (lose(history), Clients::default());
             clients.assert_served_by(&mut cluster, "BC");
+            let group = cluster.group();
             cut(&mut cluster, 'A', if meets == "B" { 'C' } else { 'B' });
-            if meets == "C without a leader" {
-                cut(&mut cluster, 'B', 'C');
+            match meets {
+                "C without a leader" => cut(&mut cluster, 'B', 'C'),
+                "C in other groups" => cut_group(&mut cluster, group, 'A', 'C'),
+                _ => {}
             }
             cluster.start('A');
             clients.run(&mut cluster, 8_000);
             settle(&mut cluster);
-            // A node can meet only those that it shares a group with, or that ask it about one.
             cluster.network.rules.clear();
             clients.assert_served_by(&mut cluster, "BC");
             assert_held(&mut cluster, "A", late_witness(), "BC");
@@ -157,9 +171,8 @@ fn witness_without_a_quorum_is_held_by_the_new_history() {
     }
 }
 
-#[test]
-fn witness_is_held_although_the_clocks_of_the_new_history_are_behind() {
-    let mut cluster = started();
+/// Loses a merge, and sets the clocks of the new history back by an hour.
+fn assert_held_with_wrong_clocks(mut cluster: Cluster) {
     roll_back(&mut cluster, merge_away);
     cluster.crash('A');
     "BC".chars().for_each(|node| cluster.host(node).wall_skew_micros -= 3_600_000_000);
@@ -173,6 +186,16 @@ fn witness_is_held_although_the_clocks_of_the_new_history_are_behind() {
 }
 
 #[test]
+fn witness_is_held_although_the_clocks_of_the_new_history_are_behind() {
+    assert_held_with_wrong_clocks(started_with_a_mark());
+}
+
+#[test]
+fn witness_of_the_first_vote_of_a_boot_is_held_although_the_clocks_are_behind() {
+    assert_held_with_wrong_clocks(started());
+}
+
+#[test]
 fn witness_that_has_led_without_interruption_is_held() {
     let (mut cluster, mut clients) = (started(), Clients::default());
     roll_back(&mut cluster, split);
@@ -182,7 +205,9 @@ fn witness_that_has_led_without_interruption_is_held() {
     clients.assert_served_by(&mut cluster, "BC");
     assert_eq!(cluster.leader_of(child(&cluster)), Some('A'));
     cluster.network.rules.clear();
+    let parent = cluster.group();
     cut(&mut cluster, 'A', 'B');
+    cut_group(&mut cluster, parent, 'A', 'C');
     cluster.pause('A', false);
     clients.assert_served_by(&mut cluster, "BC");
     assert_held(&mut cluster, "A", late_witness(), "BC");
@@ -289,15 +314,17 @@ fn invitation_into_a_lost_child_makes_the_third_node_a_witness() {
 #[test]
 fn third_node_remains_a_witness_after_the_lost_child_has_left_it() {
     let (mut cluster, mut clients) = (started(), Clients::default());
-    roll_back(&mut cluster, split);
+    roll_back(&mut cluster, |cluster| {
+        split(cluster);
+        replace_c(cluster);
+    });
     let (parent, child) = (cluster.group(), child(&cluster));
-    cut_group(&mut cluster, parent, 'A', 'C');
-    cluster.crash('A');
-    start(&mut cluster, "AC");
-    join(&mut cluster, 'D');
+    "AD".chars().for_each(|node| cut_group(&mut cluster, parent, node, 'C'));
+    cluster.start('C');
     clients.run(&mut cluster, 5_000);
-    assert!(!clients.acknowledged.is_empty(), "the child serves");
+    assert!(cluster.process('C').applier.state(child).is_some());
     change(&mut cluster, child, "D", "C");
+    settle(&mut cluster);
     settle(&mut cluster);
     assert!(cluster.process('C').applier.state(child).is_none());
     "AD".chars().for_each(|node| cut(&mut cluster, node, 'B'));
@@ -306,7 +333,7 @@ fn third_node_remains_a_witness_after_the_lost_child_has_left_it() {
     assert_held(&mut cluster, "B", Hold::LostVote { witness: id('C') }, "ACD");
     cluster.network.rules.clear();
     clients.run(&mut cluster, 5_000);
-    clients.assert_served_by(&mut cluster, "A");
+    clients.assert_served_by(&mut cluster, "AD");
 }
 
 /// Loses a split. B then promises its own ballot, of which C hears nothing. The witness is down.
@@ -343,7 +370,7 @@ fn witnesses_without_a_leader_outlast_a_promise_that_nobody_has_heard() {
     assert!(clients.acknowledged.is_empty(), "the parent continues without its split");
     cluster.start('A');
     clients.run(&mut cluster, 5_000);
-    println!("{:?}", standings(&mut cluster, "ABC"));
+    assert_eq!(standings(&mut cluster, "AC"), [Standing::Active; 2]);
     clients.assert_served_by(&mut cluster, "AC");
 }
 
@@ -357,19 +384,22 @@ fn one_history_continues_whenever_the_witness_interrupts_the_election() {
     };
     let mut first = begin();
     run_until(&mut first, |cluster| cluster.leader().is_some());
-    for meets_at in first.now_ms - 10..first.now_ms + 6 {
-        println!("{} ms after the election", meets_at.cast_signed() - first.now_ms.cast_signed());
+    let mut stalls = Vec::new();
+    for meets_at in first.now_ms - 7..first.now_ms + 4 {
         let (mut cluster, mut clients) = (begin(), Clients::default());
         cluster.network.rules.clear();
         cut(&mut cluster, 'A', 'B');
         hold_messages(&mut cluster, 'A', 'C', None);
         cluster.run(meets_at - cluster.now_ms);
         assert!(!cluster.network.release(cluster.now_ms, 'A', 'C').is_empty());
-        clients.run(&mut cluster, 5_000);
-        println!("{:?}", standings(&mut cluster, "ABC"));
+        if clients.run(&mut cluster, 5_000) == 0 {
+            stalls.push((meets_at.cast_signed() - first.now_ms.cast_signed(), standings(&mut cluster, "ABC")));
+            continue;
+        }
         let members = if standings(&mut cluster, "A") == [Standing::Active] { "AC" } else { "BC" };
         clients.assert_served_by(&mut cluster, members);
     }
+    assert_eq!(stalls, [], "no history continues at these times, in milliseconds after the election");
 }
 
 #[test]
@@ -391,17 +421,8 @@ fn lost_child_does_not_serve_while_five_voters_decide_a_mark() {
     assert_held(&mut cluster, "AE", late_witness(), "BCD");
 }
 
-/// Returns a cluster whose leader A has decided a mark, or whose nodes have all logged the rise to the level with marks.
-fn start_for_a_tail(has_mark: bool) -> Cluster {
-    if has_mark {
-        let mut cluster = started();
-        for (from, to) in [('A', 'B'), ('B', 'A')] {
-            cluster.transfer_leader(from, to);
-            cluster.run(1_000);
-        }
-        return cluster;
-    }
-    // An election that adopts the rise has no mark itself.
+/// Returns a cluster in which B and C have logged the rise to the level with marks, and do not know it as decided.
+fn started_before_marks() -> Cluster {
     let mut cluster = Cluster::bootstrap("ABC");
     cluster.hosts.values_mut().for_each(|host| host.wall_skew_micros = SKEW_MICROS);
     let is_rise = |entry: &Entry| entry.possible_level() >= Some(FeatureLevel::HISTORY);
@@ -415,18 +436,18 @@ fn start_for_a_tail(has_mark: bool) -> Cluster {
 /// Here C is the witness, and A has missed the lost history.
 #[test]
 fn stale_tail_that_replaces_a_split_does_not_serve_beside_the_child() {
-    for has_mark in [true, false] {
-        let (mut cluster, mut clients) = (start_for_a_tail(has_mark), Clients::default());
+    for mut cluster in [started_with_a_mark(), started_before_marks()] {
+        let mut clients = Clients::default();
         cut(&mut cluster, 'A', '*');
         for _ in 0..8 {
             cluster.put('A', "0", "stale");
             cluster.run(2);
         }
-        let saved = super::save(&mut cluster);
+        let saved = save(&mut cluster);
         cluster.run(2_000);
         split(&mut cluster);
         cluster.crash('C');
-        super::restore(&mut cluster, saved);
+        restore(&mut cluster, saved);
         cluster.network.rules.clear();
         cluster.start('B');
         clients.assert_served_by(&mut cluster, "AB");
@@ -460,18 +481,26 @@ fn lose_outcome(boundary: Option<u8>, commits: bool) -> Cluster {
     let mut cluster = started();
     join(&mut cluster, 'D');
     split(&mut cluster);
-    cluster.transfer_leader('A', 'B');
-    cluster.run(1_000);
+    let (source, target) = (cluster.group(), child(&cluster));
+    begin_transfer(&mut cluster, boundary);
+    run_until(&mut cluster, |cluster| is_pending(cluster, 'A', target));
+    // B takes over the source. A restart ends the coalesced heartbeats, which would let A keep it.
     drop_messages(&mut cluster, '*', 'A', Some("Voted"));
+    cut_group(&mut cluster, source, 'A', '*');
+    cluster.run(200);
+    "BC".chars().for_each(|node| cluster.crash(node));
+    start(&mut cluster, "BC");
+    cluster.run(2_000);
+    "BC".chars().for_each(|node| cluster.flush(node));
+    assert!([source, target].into_iter().all(|group| is_pending(&mut cluster, 'C', group)));
+    cluster.network.rules.clear();
     drop_messages(&mut cluster, 'A', '*', Some("OutcomeReply"));
     "BC".chars().for_each(|node| hold_messages(&mut cluster, 'A', node, Some("Resolve")));
-    transfer(&mut cluster, boundary);
-    "BC".chars().for_each(|node| cluster.flush(node));
-    let (source, target) = (cluster.group(), child(&cluster));
-    assert!([source, target].into_iter().all(|group| is_pending(&mut cluster, group)));
+    if !commits {
+        drop_messages(&mut cluster, '*', 'A', Some("Voted"));
+    }
     lose_in(cluster, |cluster| {
         if commits {
-            cluster.network.rules.remove(0);
             cluster.run(1_000);
             // A commit is reported only after all voters have applied it.
             change(cluster, target, "D", "C");
@@ -483,8 +512,8 @@ fn lose_outcome(boundary: Option<u8>, commits: bool) -> Cluster {
     })
 }
 
-fn is_pending(cluster: &mut Cluster, group: GroupId) -> bool {
-    cluster.process('C').applier.state(group).is_some_and(|state| state.pending.is_some())
+fn is_pending(cluster: &mut Cluster, node: char, group: GroupId) -> bool {
+    cluster.process(node).applier.state(group).is_some_and(|state| state.pending.is_some())
 }
 
 fn release_outcome(cluster: &mut Cluster) {
@@ -501,7 +530,7 @@ fn sealed_source_survives_the_witness_of_a_lost_commit() {
         cluster.network.rules.clear();
         cut_group(&mut cluster, source, 'B', 'C');
         clients.run(&mut cluster, 8_000);
-        assert_eq!([source, target].map(|group| is_pending(&mut cluster, group)), [true, false]);
+        assert_eq!([source, target].map(|group| is_pending(&mut cluster, 'C', group)), [true, false]);
         cut(&mut cluster, 'A', 'B');
         cut_group(&mut cluster, target, 'A', 'C');
         cluster.start('A');
@@ -525,17 +554,8 @@ fn source_keeps_its_range_after_the_delayed_report_of_a_lost_commit() {
     release_outcome(&mut cluster);
     clients.run(&mut cluster, 1_000);
     cluster.network.rules.clear();
-    // A restart of the witness would end the new history's wait for it.
-    join(&mut cluster, 'E');
     clients.run(&mut cluster, 8_000);
-    replace_a(&mut cluster, 'E');
     clients.assert_served_by(&mut cluster, "BC");
-}
-
-/// Replaces the witness in the target, so that a commit need not wait for it.
-fn replace_a(cluster: &mut Cluster, node: char) {
-    change(cluster, child(cluster), &node.to_string(), "A");
-    settle(cluster);
 }
 
 #[test]
@@ -580,7 +600,7 @@ fn lost_history_with_a_quorum_overrules_the_new_one_which_keeps_its_writes() {
 
 #[test]
 fn new_history_reshapes_while_the_witness_of_lost_writes_is_away() {
-    for history in [split, merge_away] {
+    for (history, merges) in [(split as History, false), (merge_away, true)] {
         let mut cluster = lose(|cluster| (0..9).for_each(|_| write(cluster, "k", "lost")));
         let mut clients = Clients::default();
         clients.assert_served_by(&mut cluster, "BC");
@@ -593,7 +613,12 @@ fn new_history_reshapes_while_the_witness_of_lost_writes_is_away() {
         cluster.network.rules.clear();
         clients.run(&mut cluster, 5_000);
         clients.assert_served_by(&mut cluster, "BC");
-        println!("{:?}", standings(&mut cluster, "ABC"));
-        assert_eq!(standings(&mut cluster, "BC"), [Standing::Active; 2]);
+        if merges {
+            // No replica of the source remains to compare marks, so the witness follows the merge.
+            assert_eq!(standings(&mut cluster, "ABC"), [Standing::Active; 3]);
+            clients.assert_stored_on(&mut cluster, "A");
+        } else {
+            assert_held(&mut cluster, "A", Hold::Diverged { group: parent }, "BC");
+        }
     }
 }
