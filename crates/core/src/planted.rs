@@ -210,6 +210,8 @@ bugs! {
     StoreOvertakesVotes => "store-overtakes-votes",
     /// A witness without a quorum stops the nodes of the new history.
     IdleWitnessOverrules => "idle-witness-overrules",
+    /// A candidate that was paused far beyond its timeout still counts promises.
+    OverduePromiseCounts => "overdue-promise-counts",
     /// A witness is held although its groups could still get a majority.
     StartingWitnessHeld => "starting-witness-held",
     /// A replica handles messages from a replica whose marks contradict its own.

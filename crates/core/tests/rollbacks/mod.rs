@@ -1,6 +1,7 @@
 //! A voter's disk is rolled back while the only witness of its later state is away.
 
 mod clients;
+mod ledger;
 mod marks;
 mod structure;
 

@@ -156,7 +156,9 @@ impl Replica {
         let member = self.state.member_name(from.node) == Some(from);
         let Role::Candidate(candidate) = &mut self.role else { return };
         let stale = (candidate.ballot != ballot).or_bug(Bug::StalePromise, || false);
-        if stale || !member || truncated > decided {
+        // While this process was paused, a rollback may have erased the promises that it has collected.
+        let is_overdue = cx.now.instant.since(candidate.deadline) > candidate.timeout;
+        if stale || !member || truncated > decided || is_overdue.or_bug(Bug::OverduePromiseCounts, || false) {
             return;
         }
         let CampaignStage::Preparing(promises) = &mut candidate.stage else { return };
