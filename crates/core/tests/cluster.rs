@@ -3,6 +3,7 @@
 mod holds;
 mod large_promises;
 
+use crate::harness::network::{Fate, Rule};
 use crate::harness::{Cluster, address, config};
 use bytes::Bytes;
 use scatter_core::command::Outcome;
@@ -393,6 +394,28 @@ fn only_latest_snapshot_pins_log() {
     // Snapshot 7 does not exist, so a request for it does not prevent log truncation.
     pull(&mut cluster, 7);
     assert!(kept_from(&mut cluster) > second);
+}
+
+#[test]
+fn only_a_confirmed_leader_reports_a_transfer_to_itself_as_done() {
+    let mut cluster = Cluster::bootstrap("ABC");
+    cluster.quiet = true;
+    cluster.run(1500);
+    let leader = cluster.leader().unwrap();
+    let request = cluster.transfer_leader(leader, leader);
+    cluster.run(20);
+    assert_eq!(cluster.replies.get(&request), Some(&Reply::Done));
+
+    // The leader learns nothing of the next election.
+    cluster.pause(leader, true);
+    cluster.network.rules.push(Rule { from: '*', to: leader, group: None, kind: None, fate: Fate::Lost });
+    cluster.run(1500);
+    cluster.pause(leader, false);
+    let request = cluster.transfer_leader(leader, leader);
+    cluster.run(3000);
+    assert_ne!(cluster.leader().unwrap(), leader);
+    let reply = cluster.replies.get(&request);
+    assert!(matches!(reply, Some(Reply::Refused(Refused::NotLeader { .. }))), "{reply:?}");
 }
 
 #[test]

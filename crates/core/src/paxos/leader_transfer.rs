@@ -55,7 +55,7 @@ impl Leading<'_> {
         let rebuilds = self.leader.peers.get(&to).is_some_and(|peer| cx.now.instant < peer.rebuilds_until);
 
         if own {
-            cx.reply(request, Reply::Done);
+            self.confirm_leadership(request, cx);
         } else if rebuilds.or_bug(Bug::QuarantinedTakesOver, || false) {
             cx.reply(request, Reply::Refused(Refused::GivenUp("the target's replica is being rebuilt".to_owned())));
         } else if !votes || self.is_busy_with(Activity::EXCLUSIVE) {

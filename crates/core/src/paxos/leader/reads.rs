@@ -19,11 +19,22 @@ pub(super) struct PendingRead {
     /// The read index: the slot that must be applied before the read is served.
     pub(super) index: Slot,
     confirmed: bool,
+    /// True if the request only asks whether this node leads, and succeeds with [`Reply::Done`].
+    is_leader_check: bool,
 }
 
 impl Leading<'_> {
     /// Queues a linearizable read that could not be served under a lease.
     pub(crate) fn on_read(&mut self, request: RequestId, cx: &mut Context<'_>) {
+        self.queue_read(request, false, cx);
+    }
+
+    /// Replies with [`Reply::Done`] once a quorum or a lease has confirmed that this node leads.
+    pub(crate) fn confirm_leadership(&mut self, request: RequestId, cx: &mut Context<'_>) {
+        self.queue_read(request, true, cx);
+    }
+
+    fn queue_read(&mut self, request: RequestId, is_leader_check: bool, cx: &mut Context<'_>) {
         if self.state.recovery.is_some() {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
         }
@@ -38,6 +49,7 @@ impl Leading<'_> {
             after: self.leader.last_sent_at,
             index,
             confirmed: false.or_bug(Bug::ReadWithoutRound, || true),
+            is_leader_check,
         };
         self.leader.reads.push_back(read);
         self.leader.rounds.wanted_by_reads = true;
@@ -64,7 +76,8 @@ impl Leading<'_> {
             read.confirmed |= leased || round > read.after;
             let is_ready = read.confirmed && applied >= read.index;
             if is_ready {
-                cx.effects.replies.push((read.request, Reply::ReadNow { group }));
+                let reply = if read.is_leader_check { Reply::Done } else { Reply::ReadNow { group } };
+                cx.effects.replies.push((read.request, reply));
             }
             !is_ready
         });
