@@ -1,10 +1,11 @@
 //! The records by which a group recognises a history that a rollback of disks has lost.
 //!
 //! Each leader begins with a [`Mark`]. Replicas compare their marks with every message, so those whose logs have
-//! diverged never form a quorum. Applying a mark also skips the revisions up to the leader's clock. A lost history has
-//! used exactly such revisions, so a watch cursor inside one of these [`Gaps`] is reset.
+//! diverged never form a quorum. Applying a mark also skips the revisions that a lost history can have used by the
+//! leader's clock, so a watch cursor inside one of these [`Gaps`] is reset.
 //! `docs/internals/rollbacks.md` explains the rules.
 
+mod ceiling;
 mod gaps;
 mod marks;
 

@@ -281,6 +281,8 @@ bugs! {
     /// A replica counts as merged although its group still decides entries.
     LostMergeRemembered => "lost-merge-remembered",
     LostIndexShared => "lost-index-shared" in protocol,
+    /// An election skips no revisions while they lead the clock.
+    CeilingStandsStill => "ceiling-stands-still",
     /// A watch resumes from a revision that its group has skipped.
     GapIgnored => "gap-ignored",
     /// A cursor inside a gap resumes because an unwatched key has changed at its revision.

@@ -46,8 +46,8 @@ const RECOVERY_SKIPPED_VERSIONS: u64 = 1 << 32;
 /// writes, so it can tell that a watch cursor belongs to the lost history.
 const RECOVERY_CLOCK_MARGIN_MICROS: u64 = 60_000_000;
 
-/// The number of revisions that a mark skips if the revision leads the clock by more than that margin. The clock then
-/// says nothing about the revisions of a lost history. A larger number would let frequent elections extend the lead.
+/// The number of revisions that a mark skips if the revision leads its ceiling by more than that margin, which needs a
+/// wrong clock or an older feature level. A larger number would let frequent elections extend the lead.
 const MARK_SKIPPED_VERSIONS: u64 = 1 << 24;
 
 /// Buffers and caches that are reused across batches.
@@ -149,6 +149,9 @@ impl<S: Store> ApplyContext<'_, S> {
             | EntryKind::Recover => self.apply_group_operation(slot, entry),
             EntryKind::Correct => self.correct(entry.body.clone()),
         }
+        if self.exceeds_ceiling(self.state.revision) {
+            self.skip_to(self.state.revision);
+        }
         self.state.applied = slot;
         self.update_fingerprint(entry, &outcomes);
         Ok(outcomes)
@@ -215,7 +218,9 @@ impl<S: Store> ApplyContext<'_, S> {
     pub(super) fn record_in_lane(&mut self, lane: &LaneUse, outcome: &CommandOutcome) {
         let mut forgotten = self.lanes.record(lane, self.state.revision, outcome, self.limits);
         if self.state.follows(Rule::LanesExpire) {
-            let expired = self.lanes.expire(self.state.revision, self.state.feature_level, self.limits);
+            // A revision that leads the clock jumps at each election, just before clients retry.
+            let now = if self.state.has_history() { self.clock } else { self.state.revision };
+            let expired = self.lanes.expire(now, self.state.feature_level, self.limits);
             forgotten = forgotten.max(expired.or_bug(Bug::LaneExpiredSilently, || None));
         }
         if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {
@@ -265,18 +270,34 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Records a leader's mark, and skips the revisions that a lost history may have used.
     fn begin_history(&mut self, entry: &Entry) {
         let Some(mark) = entry.mark().filter(|_| self.state.has_history()) else { return };
+        self.skip_to(self.end_of_lost_revisions());
+        self.state.history.marks.push(mark);
+    }
+
+    /// Raises the revision and its ceiling to `until`, and records any skipped revisions as a gap.
+    pub(super) fn skip_to(&mut self, until: Version) {
         self.save_state();
-        let until = self.end_of_lost_revisions();
+        let clock = self.ceiling_clock();
         let GroupState { revision, history, range, .. } = &mut *self.state;
-        history.marks.push(mark);
         history.gaps.add(range, std::mem::replace(revision, until), until);
+        history.gaps.lift_ceiling(until, clock);
+    }
+
+    /// Returns true if the group keeps a ceiling, and `revision` would lift it.
+    pub(super) fn exceeds_ceiling(&self, revision: Version) -> bool {
+        self.state.has_history() && self.state.history.gaps.exceeds_ceiling(revision, self.ceiling_clock())
+    }
+
+    /// Returns the time at which the ceiling is lifted. Log time keeps a clock that is behind from feigning a lead.
+    fn ceiling_clock(&self) -> Version {
+        self.clock.max(Version(self.state.log_time.0).min(MAX_CLOCK))
     }
 
     /// Returns a revision that no lost history has exceeded.
     fn end_of_lost_revisions(&self) -> Version {
-        let revision = self.state.revision;
-        let is_far_ahead = revision.0 > self.clock.0 + RECOVERY_CLOCK_MARGIN_MICROS;
-        if is_far_ahead { Version(revision.0 + MARK_SKIPPED_VERSIONS) } else { self.clock.max(revision) }
+        let (revision, ceiling) = (self.state.revision, self.state.history.gaps.ceiling_at(self.clock));
+        let is_far_ahead = revision.0 > ceiling.0 + RECOVERY_CLOCK_MARGIN_MICROS;
+        if is_far_ahead { Version(revision.0 + MARK_SKIPPED_VERSIONS) } else { ceiling.max(revision) }
     }
 
     /// Notes that the elections of some of the group's positions have left no gaps until now.
@@ -356,6 +377,9 @@ impl<S: Store> ApplyContext<'_, S> {
                     {
                         child.revision = Version(self.clock.0 + RECOVERY_CLOCK_MARGIN_MICROS)
                             .or_bug(Bug::RecoveryReusesRevisions, || child.revision);
+                    }
+                    if let Some(child) = child.as_mut().filter(|child| child.has_history()) {
+                        child.history.gaps.lift_ceiling(child.revision, self.ceiling_clock());
                     }
                     self.reshaped = child.map(|child| RangeChange::Recovered(Box::new(child)));
                 }

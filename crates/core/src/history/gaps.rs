@@ -1,5 +1,6 @@
 //! The intervals of revisions that spans of the ring have skipped.
 
+use super::ceiling::Ceiling;
 use crate::codec_struct;
 use crate::planted::{Bug, OrBug};
 use crate::ring::{KeyRange, Position};
@@ -37,9 +38,11 @@ pub struct Gaps {
     forgotten: Version,
     /// The revision or the clock when the recording of gaps began. Earlier elections have left none.
     since: Version,
+    /// The bound up to which the next election skips.
+    ceiling: Ceiling,
 }
 
-codec_struct!(Gaps { list, forgotten, since });
+codec_struct!(Gaps { list, forgotten, since, ceiling });
 
 impl Gaps {
     /// Notes that the recording of gaps begins, and that no server has issued a revision above `since` before.
@@ -53,6 +56,21 @@ impl Gaps {
         self.since <= revision
     }
 
+    /// Returns the highest revision that a history which continues this state has reached on its own by `clock`.
+    pub(crate) fn ceiling_at(&self, clock: Version) -> Version {
+        self.ceiling.at(clock)
+    }
+
+    /// Returns true if `revision` is so far above the ceiling at `clock` that the ceiling must be lifted.
+    pub(crate) fn exceeds_ceiling(&self, revision: Version, clock: Version) -> bool {
+        self.ceiling.is_below(revision, clock)
+    }
+
+    /// Lifts the ceiling to at least `revision` at `clock`.
+    pub(crate) fn lift_ceiling(&mut self, revision: Version, clock: Version) {
+        self.ceiling = self.ceiling.lifted(revision, clock);
+    }
+
     /// Records that the positions of `range` have skipped the revisions between `after` and `until`.
     pub(crate) fn add(&mut self, range: &KeyRange, after: Version, until: Version) {
         if after < until {
@@ -64,6 +82,7 @@ impl Gaps {
     pub(crate) fn import(&mut self, other: &Self, range: &KeyRange) {
         self.forgotten = self.forgotten.max(other.forgotten);
         self.since = self.since.max(other.since);
+        self.ceiling = self.ceiling.joined(other.ceiling);
         for span in range.spans() {
             self.extend(
                 other.list.iter().filter_map(|gap| gap.within(&span).map(|(from, to)| Gap { from, to, ..*gap })),

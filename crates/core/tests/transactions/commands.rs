@@ -71,6 +71,18 @@ fn old_lanes_expire_from_level_7_and_their_retries_are_not_applied() {
 }
 
 #[test]
+fn lanes_age_by_the_clock_while_the_revision_leads_it() {
+    for (wall, is_expired) in [(500_000_000, false), (1_400_000_000, true)] {
+        let mut ring = Ring::limited(&[], Limits { min_lanes: 1, ..Limits::default() });
+        let first = ring.send(&commit(id(1), &[], &[9]));
+        ring.wall = Version(wall);
+        ring.send(&commit(TxnId { revision: Version(2_000_000_000), ..id(2) }, &[], &[0]));
+        let retry = ring.send(&commit(id(1), &[], &[9]));
+        assert!(if is_expired { matches!(retry, TxnOutcome::Stale { .. }) } else { retry == first }, "{retry:?}");
+    }
+}
+
+#[test]
 fn repeated_commit_keeps_its_outcome_when_ranges_change() {
     let mut ring = Ring::new(&[]);
     let decided = ring.send(&commit(id(1), &[], &[1, 9]));

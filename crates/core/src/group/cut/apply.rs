@@ -1,4 +1,4 @@
-//! Computes the outcomes of cut commands. They change no replicated state except the revision.
+//! Computes the outcomes of cut commands. They change no replicated state except the revision and its gaps.
 
 use crate::command::{CommandOutcome, Outcome};
 use crate::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS, MAX_FLOOR};
@@ -52,7 +52,12 @@ impl<S: Store> ApplyContext<'_, S> {
             }
             (_, None) => return Outcome::NotOwner.into(),
             (CutAction::RaiseFloor { above } | CutAction::RaiseRevision { to: above }, Some(mark)) => {
-                self.state.revision = mark.revision.max(*above).or_bug(Bug::FloorIgnored, || mark.revision);
+                let revision = mark.revision.max(*above).or_bug(Bug::FloorIgnored, || mark.revision);
+                // A lost history may have had a lower floor, which no election's gap covers.
+                if matches!(command.action, CutAction::RaiseFloor { .. }) && self.exceeds_ceiling(revision) {
+                    self.skip_to(revision);
+                }
+                self.state.revision = revision;
                 CutOutcome::Done { mark }
             }
             (CutAction::CheckContinuity { since }, _) if !self.state.history.gaps.reach_back_to(*since) => {

@@ -4,6 +4,7 @@ use super::Reader;
 use crate::harness::disk::copy_store;
 use crate::transactions::fixtures::{each, key, put};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
+use scatter_core::cut::{CutAction, CutCommand};
 use scatter_core::entry::EntryKind;
 use scatter_core::history::Mark;
 use scatter_core::scan::Scan;
@@ -11,14 +12,17 @@ use scatter_core::store::map::MapStore;
 use scatter_core::types::Version;
 use scatter_protocol::range::{CheckStep, RangeWaits, Verdict};
 
+const SECOND_MICROS: u64 = 1_000_000;
+const HOUR_MICROS: u64 = 3_600 * SECOND_MICROS;
+
 fn write(ring: &mut Ring, index: usize, value: &'static str) {
-    ring.wall.0 += 1_000_000;
+    ring.wall.0 += SECOND_MICROS;
     ring.run(each(&[index], put(value))).unwrap();
 }
 
 /// Applies the mark of a new leader in every group.
 fn elect(ring: &mut Ring) {
-    ring.wall.0 += 1_000_000;
+    ring.wall.0 += SECOND_MICROS;
     for group in ring.groups() {
         let mark = Mark { slot: ring.state(group).applied.next(), ..Mark::default() };
         ring.append(group, EntryKind::Mark, &mark);
@@ -29,6 +33,26 @@ fn restart_from(ring: &mut Ring, store: MapStore) {
     ring.store = store;
     ring.restart();
     elect(ring);
+}
+
+/// Raises the floor of every group, as a restore does.
+fn raise_floor(ring: &mut Ring, lead_micros: u64) {
+    let action = CutAction::RaiseFloor { above: Version(ring.wall.0 + lead_micros) };
+    for group in ring.groups() {
+        ring.apply(group, &CutCommand { at: ring.state(group).range.start.clone(), action: action.clone() });
+    }
+}
+
+/// Restores a copy of `snapshot` after a watch of key 9 has seen a write. Runs `continue_history`, and expects a reset.
+fn expect_reset(ring: &mut Ring, snapshot: &MapStore, continue_history: impl Fn(&mut Ring)) {
+    let mut reader = Reader::live(ring, Scan::key(&key(9)));
+    write(ring, 9, "lost");
+    assert_eq!(reader.read(ring), ["lost"]);
+    restart_from(ring, copy_store(snapshot));
+    continue_history(ring);
+    (0..5).for_each(|_| write(ring, 8, "unrelated"));
+    reader.resume(ring);
+    assert_eq!(reader.read(ring), ["reset", "old", "live"]);
 }
 
 /// Runs the checks that a new long poll needs.
@@ -58,6 +82,76 @@ fn cursor_of_a_lost_write_resets() {
         reader.resume(&mut ring);
         assert_eq!(reader.read(&mut ring), ["reset", "old", "live"]);
     }
+}
+
+#[test]
+fn every_rollback_to_one_state_resets_while_revisions_lead_the_clock() {
+    for lead_micros in [30 * SECOND_MICROS, HOUR_MICROS, 10_000 * HOUR_MICROS] {
+        let mut ring = Ring::new(&[]);
+        write(&mut ring, 9, "old");
+        raise_floor(&mut ring, lead_micros);
+        let snapshot = copy_store(&ring.store);
+        (0..3).for_each(|_| expect_reset(&mut ring, &snapshot, |_| {}));
+    }
+}
+
+#[test]
+fn lost_elections_and_transactions_stay_inside_the_gap_while_revisions_lead_the_clock() {
+    let mut ring = Ring::new(&[5]);
+    write(&mut ring, 9, "old");
+    raise_floor(&mut ring, HOUR_MICROS);
+    ring.wall.0 += HOUR_MICROS / 2;
+    write(&mut ring, 8, "recent");
+    let snapshot = copy_store(&ring.store);
+    for _ in 0..3 {
+        ring.wall.0 += SECOND_MICROS;
+        ring.append(FIRST, EntryKind::Mark, &Mark { slot: ring.state(FIRST).applied.next(), ..Mark::default() });
+    }
+    ring.run(each(&[1, 8], put("spreads the revision"))).unwrap();
+    expect_reset(&mut ring, &snapshot, |ring| {
+        ring.wall.0 += 2 * HOUR_MICROS;
+        ring.run(each(&[1, 8], put("passes the lost revisions"))).unwrap();
+    });
+}
+
+#[test]
+fn cursor_of_a_lost_restore_resets_after_the_next_restore() {
+    let mut ring = Ring::new(&[]);
+    write(&mut ring, 9, "old");
+    let snapshot = copy_store(&ring.store);
+    raise_floor(&mut ring, HOUR_MICROS);
+    expect_reset(&mut ring, &snapshot, |ring| raise_floor(ring, HOUR_MICROS));
+}
+
+#[test]
+fn elections_reset_no_current_cursor_and_at_most_double_the_time_of_a_lead() {
+    let mut ring = Ring::new(&[5]);
+    write(&mut ring, 9, "old");
+    let mut reader = Reader::live(&mut ring, Scan::all());
+    raise_floor(&mut ring, 100 * SECOND_MICROS);
+    for round in 0..101 {
+        elect(&mut ring);
+        write(&mut ring, 9, "new");
+        match round {
+            30 => ring.merge(SECOND),
+            60 => ring.split(&key(5)),
+            _ => {}
+        }
+        reader.resume(&mut ring);
+        assert_eq!(reader.read(&mut ring), ["new", "live"]);
+    }
+    assert!(ring.state(ring.groups()[1]).revision.0 < ring.wall.0 + 10);
+}
+
+#[test]
+fn elections_under_different_clocks_do_not_accumulate_a_lead() {
+    let mut ring = Ring::new(&[]);
+    for is_fast in [true, false].repeat(10) {
+        ring.wall = Version(if is_fast { 1_000 * HOUR_MICROS } else { HOUR_MICROS });
+        elect(&mut ring);
+        write(&mut ring, 9, "new");
+    }
+    assert!(ring.state(FIRST).revision.0 < 1_001 * HOUR_MICROS);
 }
 
 #[test]
