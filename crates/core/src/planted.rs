@@ -235,6 +235,8 @@ bugs! {
     /// A leader does not repeat a rise to the level with marks that an adopted range transfer brings.
     TransferredRiseKeepsClock => "transferred-rise-keeps-clock",
     LostIndexShared => "lost-index-shared" in protocol,
+    /// An election skips no revisions while they lead the clock.
+    CeilingStandsStill => "ceiling-stands-still",
     /// A watch resumes from a revision that its group has skipped.
     GapIgnored => "gap-ignored",
     /// A cursor inside a gap resumes because an unwatched key has changed at its revision.
