@@ -222,7 +222,7 @@ backup:
   schedule: "0 3 * * *"
   # Time zone of the schedule, such as Europe/Paris.
   timeZone: Etc/UTC
-  # Pauses the schedule and the follower. Set it until a new cluster is restored, or the newest backup may be empty.
+  # Pauses the schedule and the follower. Set it until a new cluster is restored, or the restore must name its backup.
   suspend: false
   # Number of backups to keep. Older ones are deleted after a successful backup. 0 keeps all.
   keep: 7
@@ -251,7 +251,7 @@ backup:
     readWriteMany: false
   # The follower and each restore job can have a volume for their temporary files. It is deleted with the pod.
   scratch:
-    # Size of the volume: three times a chain's size, and at least 4Gi. If empty, the pods use an `emptyDir`.
+    # Size of the volume: at least 4Gi, and twice a chain's size, or six times for an undo. Empty means an `emptyDir`.
     size: ""
     # Storage class. If empty, the cluster's default class is used.
     class: ""
