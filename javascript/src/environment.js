@@ -15,6 +15,12 @@ function variable(name) {
   return Reflect.get(globalThis, "process")?.env?.[name];
 }
 
+/** Returns whether `fetch` may resend a request unnoticed, as browsers do after a reused connection breaks. */
+export function mayResend() {
+  // Node.js 20 has no `navigator`.
+  return !(globalThis.navigator?.userAgent ?? "Node.js").startsWith("Node.js");
+}
+
 /** Reads the token file each time, because its token can be rotated. */
 async function defaultToken() {
   const file = variable("SCATTER_TOKEN_FILE");

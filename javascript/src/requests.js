@@ -2,6 +2,7 @@
 
 import { query } from "./arguments.js";
 import { toBytes, toText } from "./bytes.js";
+import { mayResend } from "./environment.js";
 import { isRefusal, messageOf, UnknownOutcomeError } from "./errors.js";
 import { problemOf, retryAfter } from "./failure.js";
 import { parseJson, toEntry, toFound } from "./rows.js";
@@ -14,7 +15,7 @@ import { idempotencyKey, isSuccess } from "./transport.js";
 /** @import { Reply } from "./exchange.js" */
 /** @import { Entry, Json } from "./rows.js" */
 /** @import { If, Op } from "./steps.js" */
-/** @import { Limits, Transport } from "./transport.js" */
+/** @import { Limits, Request, Transport } from "./transport.js" */
 
 /**
  * @typedef {object} Committed
@@ -51,7 +52,34 @@ async function send(transport, { when, steps, isWrite, convert }, limits) {
     if (succeeded ? results.length !== steps.length : !when[failed]) throw new Error("the result is invalid");
     return { failed: succeeded ? null : failed, version: BigInt(version), results: results.map(convert) };
   };
-  return transport.call({ method: "POST", path: "/v1/txn", body, headers, isWrite, decode }, limits);
+  const request = { method: "POST", path: "/v1/txn", body, headers, isWrite, decode };
+  try {
+    return await transport.call(request, limits);
+  } catch (error) {
+    const cause = error instanceof UnknownOutcomeError && error.cause;
+    const isFull = mayResend() && isRefusal(cause, "storage-quota");
+    throw isFull && (await revoke(transport, request, limits)) ? cause : error;
+  }
+}
+
+/**
+ * Returns true if no copy of a transaction has been applied, and none can be applied later.
+ *
+ * It spends the idempotency key on a transaction with the same keys whose conditions contradict each other. Only one of
+ * the two can run. The operations are deletes, because a full prefix admits them and only writes are recorded.
+ * @param {Transport} transport
+ * @param {Request<unknown> & {body: string}} request
+ * @param {Limits} limits
+ */
+async function revoke(transport, request, limits) {
+  /** @type {Record<"if" | "then", {key_base64: string}[]>} */
+  const original = JSON.parse(request.body);
+  const tests = original.if.map(({ key_base64 }) => ({ key_base64, exists: true }));
+  const deletes = original.then.map(({ key_base64 }) => ({ key_base64, op: "delete" }));
+  const never = [...[true, false].map((exists) => ({ key_base64: deletes[0]?.key_base64, exists })), ...tests];
+  const body = `{"if":${JSON.stringify(never)},"then":${JSON.stringify(deletes)},"else":[]}`;
+  const decode = (/** @type {Reply} */ reply) => parseJson(reply.body).succeeded === false;
+  return transport.call({ ...request, body, decode }, limits).catch(() => false);
 }
 
 /**

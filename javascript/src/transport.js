@@ -1,6 +1,7 @@
 // Sends requests with retries, and decides whether a failed write may have been applied.
 
 import { backoff, now } from "./clock.js";
+import { mayResend } from "./environment.js";
 import { isRefusal, messageOf, NotAppliedError, UnavailableError, UnknownOutcomeError } from "./errors.js";
 import { Exchange } from "./exchange.js";
 import { Failure } from "./failure.js";
@@ -39,6 +40,8 @@ const SERVER_SHARE = 0.9;
 const MAX_REQUESTS_IN_FLIGHT = 128;
 // These errors are stored under the idempotency key, so they are the outcome of all attempts.
 const RECORDED_ERRORS = ["condition-failed", "add-failed"];
+// These errors depend only on the request, so every copy of it has met them.
+const INVALID_REQUEST_ERRORS = ["malformed", "too-large"];
 
 /** Returns the header that identifies one write. Pages that are served over plain HTTP lack `crypto.randomUUID`. */
 export function idempotencyKey() {
@@ -135,8 +138,9 @@ export class Transport {
       for (;;) {
         const { server, token, outcome } = await (isUrgent ? attempt() : this.#inFlight.run(waiting.signal, attempt));
         if (!(outcome instanceof Failure)) return outcome;
+        const mayHideCopy = mayResend() && !isRefusal(outcome.error, ...INVALID_REQUEST_ERRORS);
         // A later "not applied" describes only its own attempt, so it never clears the doubt.
-        if (request.isWrite && outcome.mayHaveApplied) attempts.isInDoubt = true;
+        if (request.isWrite && (outcome.mayHaveApplied || mayHideCopy)) attempts.isInDoubt = true;
         if (isRefusal(outcome.error, ...RECORDED_ERRORS)) attempts.isInDoubt = false;
         if (request.isKeepAlive) {
           outcome.isRetryable = !isRefusal(outcome.error, "session-not-found");

@@ -1,3 +1,5 @@
+/** Returns whether `fetch` may resend a request unnoticed, as browsers do after a reused connection breaks. */
+export function mayResend(): boolean;
 /**
  * Returns a function that gets and validates the current token.
  * @param {string | TokenSource} source

@@ -32,7 +32,7 @@ export function deletePrefix(transport: Transport, prefix: Data, signals: readon
 /** @import { Reply } from "./exchange.js" */
 /** @import { Entry, Json } from "./rows.js" */
 /** @import { If, Op } from "./steps.js" */
-/** @import { Limits, Transport } from "./transport.js" */
+/** @import { Limits, Request, Transport } from "./transport.js" */
 /**
  * @typedef {object} Committed
  * @property {bigint} version The version of all writes, or 0 if there were none.

@@ -201,7 +201,7 @@ def test_refusals_are_explained_and_keep_the_edit(page: Page, team: Team, other:
 
     team.set_roles('[role.search]\nread = ["search-cache/"]\n')
     save(page)
-    page.expect("#write-problem", "You lack the permission", "Nothing was saved")
+    page.expect("#write-problem", "You lack the permission", "the first copy may have been applied")
     page.screenshot("keys-forbidden")
 
     team.issue_token(TEAM.replace("keys = 2\nbytes = 30", "keys = 20"))

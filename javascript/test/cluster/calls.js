@@ -1,7 +1,8 @@
 // Tests the calls that the fault suite in conformance/ does not make.
 
 import assert from "node:assert/strict";
-import { Client, If, LockTakenError, toBytes } from "../../src/index.js";
+import { Client, If, LockTakenError, Op, StorageQuotaError, toBytes, UnknownOutcomeError } from "../../src/index.js";
+import { imitateBrowser } from "../navigator.js";
 import { TIMEOUT_MS, until } from "./programs.js";
 
 /**
@@ -87,6 +88,34 @@ export async function testCalls(context, gateway) {
     });
     assert.equal(await client.get("locks/limited"), null);
   });
+
+  await context.test(
+    "in a browser, a full prefix is reported only if no copy of the write applies",
+    async (context) => {
+      context.after(imitateBrowser());
+      const type = "urn:scatter:problem:storage-quota";
+      const full = JSON.stringify({ type, status: 507, prefix: "", retryable: false, outcome: "not_applied" });
+      const keys = ["copy-a/key", "copy-b/key", "copy-c/key"];
+      for (const isLate of [true, false]) {
+        for (const key of keys) {
+          await client.put(key, "old");
+          /** @type {(() => Promise<Response>) | undefined} */
+          let sendCopy;
+          const resend = async (/** @type {string} */ url, /** @type {RequestInit} */ init) => {
+            if (sendCopy) return fetch(url, init);
+            sendCopy = () => fetch(url, { ...init, signal: null });
+            if (!isLate) await sendCopy();
+            return new Response(full, { status: 507 });
+          };
+          const browser = new Client({ servers: gateway, token: "", timeoutMs: TIMEOUT_MS, fetch: resend });
+          const write = browser.commit([Op.put(key, "new")], { when: keys.map((other) => If.meta(other, "")) });
+          await assert.rejects(write, isLate ? StorageQuotaError : UnknownOutcomeError);
+          if (isLate) assert.equal((await sendCopy?.())?.status, 422);
+          assert.equal((await client.get(key))?.text, isLate ? "old" : "new");
+        }
+      }
+    },
+  );
 
   await client.close();
 }

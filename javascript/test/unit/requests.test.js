@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { If, RefusedError, StorageQuotaError, UnavailableError, UnknownOutcomeError } from "../../src/index.js";
-import { connect, fail, hang, lose, ok, refuse, respond, unreachable, written } from "./fake.js";
+import { imitateBrowser } from "../navigator.js";
+import { connect, fail, hang, lose, ok, refuse, rejected, respond, unreachable, written } from "./fake.js";
 import { advance, finish, stepWallClock } from "./time.js";
 
 test("the attempts of a write share an idempotency key, and the client stays with the next server", async () => {
@@ -155,4 +156,19 @@ test("a callback that is not a function is rejected before any outage needs it",
   assert.throws(() => connect(hang, { fetch: wrong }), /`fetch` must be a function/);
   assert.throws(() => connect(hang).client.watch("", { onRetry: wrong }), /`onRetry` must be a function/);
   assert.throws(() => connect(hang).client.mirror("", { onRetry: wrong }), /`onRetry` must be a function/);
+});
+
+test("in a browser, a refusal is definite only if no hidden copy of the write can be applied", async (context) => {
+  context.after(imitateBrowser());
+  const [full, mismatch] = [refuse(507, "storage-quota", { prefix: "a/" }), refuse(422, "idempotency-mismatch")];
+  const put = (/** @type {Parameters<typeof connect>[0]} */ answers) => finish(connect(answers).client.put("a", "b"));
+  const refusals = [refuse(401, "unauthenticated"), refuse(403, "forbidden"), refuse(429, "quota")];
+  for (const answers of [...refusals, refuse(503, "not-ready"), () => respond(404, "proxy"), [full, mismatch]]) {
+    await assert.rejects(put(answers), UnknownOutcomeError);
+  }
+  await assert.rejects(put(refuse(400, "malformed")), RefusedError);
+  await assert.rejects(put(refuse(413, "too-large")), RefusedError);
+  await assert.rejects(put([full, rejected]), StorageQuotaError);
+  await assert.rejects(finish(connect(refuse(403, "forbidden")).client.get("a")), RefusedError);
+  assert.equal(await put([refuse(429, "quota"), written]), 7n);
 });

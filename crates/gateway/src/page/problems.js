@@ -27,6 +27,11 @@ export function reasonOf(error) {
  * @param {string} effect What the failure means for the user's data, unless the outcome is unknown.
  */
 export function explain(error, effect = "") {
+  if (error instanceof UnknownOutcomeError && [401, 403, 507].some((status) => hasStatus(error.cause, status))) {
+    const [title, advice] = describe(error.cause);
+    const doubt = "If the change was sent twice, the first copy may have been applied.";
+    return notice("down", title, `${advice} ${doubt}`, requestOf(error.cause));
+  }
   if (error instanceof UnknownOutcomeError) {
     const advice =
       "No reply confirmed the change, so it may have been applied, or may be applied later. " +
@@ -34,8 +39,13 @@ export function explain(error, effect = "") {
     return notice("warn", "The outcome is unknown", advice, make("small", {}, reasonOf(error.cause ?? error)));
   }
   const [title, advice] = describe(error);
+  return notice("down", title, `${effect} ${advice}`.trim(), requestOf(error));
+}
+
+/** @param {unknown} error */
+function requestOf(error) {
   const id = error instanceof RefusedError && error.requestId;
-  return notice("down", title, `${effect} ${advice}`.trim(), id && make("small", {}, `Request ${id}`));
+  return id && make("small", {}, `Request ${id}`);
 }
 
 /**
