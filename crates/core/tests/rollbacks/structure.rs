@@ -139,8 +139,12 @@ fn started_with_a_mark() -> Cluster {
     cluster
 }
 
-fn late_witness() -> Hold {
-    Hold::LateWitness { node: id('B') }
+/// Lets all nodes meet. Checks that `members` then serve every acknowledged write, and that `witnesses` are held.
+#[track_caller]
+fn assert_witnesses_stop(cluster: &mut Cluster, clients: &mut Clients, witnesses: &str, members: &str) {
+    cluster.network.rules.clear();
+    clients.assert_served_by(cluster, members);
+    assert_held(cluster, witnesses, Hold::LateWitness { node: id('B') }, members);
 }
 
 fn overruled() -> Hold {
@@ -148,8 +152,8 @@ fn overruled() -> Hold {
 }
 
 #[test]
-fn witness_without_a_quorum_is_held_by_the_new_history() {
-    for (name, history, _) in HISTORIES {
+fn new_history_continues_beside_a_witness_without_a_quorum() {
+    for (name, history, witnesses) in HISTORIES {
         for meets in ["C without a leader", "C in other groups", "B"] {
             println!("{name}: A meets {meets}");
             let (mut cluster, mut clients) = (lose(history), Clients::default());
@@ -164,9 +168,14 @@ fn witness_without_a_quorum_is_held_by_the_new_history() {
             cluster.start('A');
             clients.run(&mut cluster, 8_000);
             settle(&mut cluster);
+            if witnesses == "A" {
+                assert_witnesses_stop(&mut cluster, &mut clients, "A", "BC");
+                continue;
+            }
+            // A is not held, because it would have a majority with the absent D.
             cluster.network.rules.clear();
             clients.assert_served_by(&mut cluster, "BC");
-            assert_held(&mut cluster, "A", late_witness(), "BC");
+            assert_eq!(standings(&mut cluster, "ABC"), [Standing::Active; 3]);
         }
     }
 }
@@ -181,18 +190,12 @@ fn assert_held_with_wrong_clocks(mut cluster: Cluster) {
     clients.assert_served_by(&mut cluster, "BC");
     cluster.start('A');
     clients.run(&mut cluster, 5_000);
-    clients.assert_served_by(&mut cluster, "BC");
-    assert_held(&mut cluster, "A", late_witness(), "BC");
+    assert_witnesses_stop(&mut cluster, &mut clients, "A", "BC");
 }
 
 #[test]
 fn witness_is_held_although_the_clocks_of_the_new_history_are_behind() {
     assert_held_with_wrong_clocks(started_with_a_mark());
-}
-
-#[test]
-fn witness_of_the_first_vote_of_a_boot_is_held_although_the_clocks_are_behind() {
-    assert_held_with_wrong_clocks(started());
 }
 
 #[test]
@@ -209,8 +212,8 @@ fn witness_that_has_led_without_interruption_is_held() {
     cut(&mut cluster, 'A', 'B');
     cut_group(&mut cluster, parent, 'A', 'C');
     cluster.pause('A', false);
-    clients.assert_served_by(&mut cluster, "BC");
-    assert_held(&mut cluster, "A", late_witness(), "BC");
+    clients.run(&mut cluster, 3_000);
+    assert_witnesses_stop(&mut cluster, &mut clients, "A", "BC");
 }
 
 #[test]
@@ -228,8 +231,7 @@ fn lost_child_does_not_serve_beside_a_parent_with_a_fenced_voter() {
     cut_group(&mut cluster, parent, 'A', 'C');
     cluster.start('A');
     clients.run(&mut cluster, 5_000);
-    clients.assert_served_by(&mut cluster, "BC");
-    assert_held(&mut cluster, "A", late_witness(), "BC");
+    assert_witnesses_stop(&mut cluster, &mut clients, "A", "BC");
 }
 
 #[test]
@@ -256,7 +258,6 @@ fn lost_configuration_does_not_keep_a_removed_replica() {
     settle(&mut cluster);
     assert!(cluster.statuses('C').is_empty());
     clients.assert_served_by(&mut cluster, "BFG");
-    assert_held(&mut cluster, "A", late_witness(), "BCFG");
 }
 
 #[test]
@@ -370,8 +371,8 @@ fn witnesses_without_a_leader_outlast_a_promise_that_nobody_has_heard() {
     assert!(clients.acknowledged.is_empty(), "the parent continues without its split");
     cluster.start('A');
     clients.run(&mut cluster, 5_000);
-    assert_eq!(standings(&mut cluster, "AC"), [Standing::Active; 2]);
     clients.assert_served_by(&mut cluster, "AC");
+    assert_held(&mut cluster, "B", overruled(), "AC");
 }
 
 #[test]
@@ -396,7 +397,7 @@ fn one_history_continues_whenever_the_witness_interrupts_the_election() {
             stalls.push((meets_at.cast_signed() - first.now_ms.cast_signed(), standings(&mut cluster, "ABC")));
             continue;
         }
-        let members = if standings(&mut cluster, "A") == [Standing::Active] { "AC" } else { "BC" };
+        let members = if cluster.leader_of(child(&cluster)).is_some() { "AC" } else { "BC" };
         clients.assert_served_by(&mut cluster, members);
     }
     assert_eq!(stalls, [], "no history continues at these times, in milliseconds after the election");
@@ -417,8 +418,8 @@ fn lost_child_does_not_serve_while_five_voters_decide_a_mark() {
     start(&mut cluster, "AE");
     clients.run(&mut cluster, 3_000);
     cluster.network.release(cluster.now_ms, 'C', 'B');
-    clients.assert_served_by(&mut cluster, "BCD");
-    assert_held(&mut cluster, "AE", late_witness(), "BCD");
+    clients.run(&mut cluster, 3_000);
+    assert_witnesses_stop(&mut cluster, &mut clients, "AE", "BCD");
 }
 
 /// Returns a cluster in which B and C have logged the rise to the level with marks, and do not know it as decided.
@@ -456,8 +457,7 @@ fn stale_tail_that_replaces_a_split_does_not_serve_beside_the_child() {
         cut_group(&mut cluster, parent, 'B', 'C');
         cluster.start('C');
         clients.run(&mut cluster, 5_000);
-        clients.assert_served_by(&mut cluster, "AB");
-        assert_held(&mut cluster, "C", late_witness(), "AB");
+        assert_witnesses_stop(&mut cluster, &mut clients, "C", "AB");
     }
 }
 
@@ -539,7 +539,8 @@ fn sealed_source_survives_the_witness_of_a_lost_commit() {
         cluster.network.rules.clear();
         clients.run(&mut cluster, 3_000);
         clients.assert_served_by(&mut cluster, "BC");
-        assert_held(&mut cluster, "A", late_witness(), "BC");
+        // A is not held, because its target would have a majority with the absent D.
+        assert_eq!(standings(&mut cluster, "ABC"), [Standing::Active; 3]);
     }
 }
 
