@@ -165,7 +165,7 @@ impl<B: Backend> Writes<B> {
         }
         let mut turns = Turns::new();
         for excess in full.into_values() {
-            if purpose == Purpose::Put || !Box::pin(self.fits(request, &excess, &mut turns)).await? {
+            if purpose == Purpose::Put || !Box::pin(self.fits(caller, request, &excess, &mut turns)).await? {
                 drop(turns);
                 return Box::pin(self.admit_retry(caller, request, &excess)).await.map(|()| Turns::new());
             }
@@ -176,6 +176,7 @@ impl<B: Backend> Writes<B> {
     /// Returns true if the full prefix of `excess` admits both branches.
     async fn fits(
         &self,
+        caller: &Caller,
         request: &Authorized<TxnRequest>,
         excess: &Excess,
         turns: &mut Turns,
@@ -184,7 +185,8 @@ impl<B: Backend> Writes<B> {
             return Ok(false);
         };
         for branch in [&request.transaction.then, &request.transaction.otherwise] {
-            let growth = growth::of_branch(&self.backend, request, branch, &excess.prefix, excess.reached()).await;
+            let growth =
+                growth::of_branch(&self.backend, caller, request, branch, &excess.prefix, excess.reached()).await;
             let fits = match growth.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))? {
                 Growth::None => true,
                 Growth::Offset(most) => {

@@ -3,7 +3,7 @@
 use super::meters::Amount;
 use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, TxnRequest, WriteRequest};
 use futures::future::try_join_all;
-use scatter_auth::{Authorized, Quota};
+use scatter_auth::{Authorized, Caller, Permission, Quota};
 use scatter_protocol::attributes::Lifetime;
 use scatter_protocol::command::{Condition, Operation};
 use scatter_protocol::ring::Key;
@@ -49,6 +49,7 @@ fn is_lock(transaction: &Transaction, key: &Key, action: &Action) -> bool {
 /// Reads the keys that `branch` writes below `prefix`, and returns its effect on the quantities that `quota` limits.
 pub(super) async fn of_branch(
     backend: &impl Backend,
+    caller: &Caller,
     request: &Authorized<TxnRequest>,
     branch: &[(Key, Action)],
     prefix: &str,
@@ -70,7 +71,7 @@ pub(super) async fn of_branch(
         }
         let reads = Vec::from_iter(chunk.iter().map(|(key, _)| read(key)));
         for (reply, (key, action)) in try_join_all(reads).await?.iter().zip(chunk) {
-            let (before, after) = (size_before(key, reply), size_after(key, action, reply));
+            let (before, after) = (size_before(caller, key, reply), size_after(key, action, reply));
             (added, removed) = (added.plus(after.minus(before)), removed.plus(before.minus(after)));
             if !is_offset(after, before) {
                 has_only_locks &= is_lock(&request.transaction, key, action);
@@ -92,9 +93,11 @@ pub(super) async fn of_branch(
     })
 }
 
-fn size_before(key: &Key, reply: &ReadReply) -> Amount {
-    let meta_bytes = reply.attributes.meta().len();
-    reply.found.as_ref().map_or_else(Amount::default, |found| Amount::of_put(key, found.value.len() + meta_bytes))
+/// A key that the caller may not read counts as empty, or else refusals would reveal its size.
+fn size_before(caller: &Caller, key: &Key, reply: &ReadReply) -> Amount {
+    let Some(found) = &reply.found else { return Amount::default() };
+    let may_read = caller.may(Permission::Read(key.bytes()));
+    Amount::of_put(key, if may_read { found.value.len() + reply.attributes.meta().len() } else { 0 })
 }
 
 fn size_after(key: &Key, action: &Action, before: &ReadReply) -> Amount {
