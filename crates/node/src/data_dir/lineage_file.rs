@@ -1,7 +1,6 @@
 //! Stores the node's [`Lineage`] in the data directory.
 //!
-//! The file holds a format number, the node's ID, the encoded lineage and a checksum. A missing or corrupt file counts
-//! as empty.
+//! The file holds a format number, the node's ID, the encoded lineage and a checksum. A missing file counts as empty.
 
 use crate::storage::directories;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -39,15 +38,11 @@ pub struct LineageFile {
 }
 
 impl LineageFile {
-    /// Loads the lineage of `node` from a data directory.
-    #[must_use]
-    pub fn open(directory: &Path, node: NodeId) -> Self {
+    /// Loads the lineage of `node` from a data directory. A wrong checksum gives [`ErrorKind::InvalidData`].
+    pub fn open(directory: &Path, node: NodeId) -> io::Result<Self> {
         let path = directory.join(NAME);
-        let stored = read(&path, node).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "cannot load the evidence about rollbacks; ignoring it");
-            Lineage::default()
-        });
-        Self { path, node, stored, write_at: Instant::now(), writer: None }
+        let stored = read(&path, node)?;
+        Ok(Self { path, node, stored, write_at: Instant::now(), writer: None })
     }
 
     /// Returns the lineage as last read or written.
@@ -109,10 +104,11 @@ fn read(path: &Path, node: NodeId) -> io::Result<Lineage> {
         bytes => bytes?,
     };
     let checked = bytes.split_last_chunk().filter(|(body, crc)| crc32fast::hash(body) == u32::from_le_bytes(**crc));
-    let Some(([FORMAT, body @ ..], _)) = checked else {
-        return Err(io::Error::other("the file is corrupt or has a newer format"));
+    let Some(([format, body @ ..], _)) = checked else {
+        return Err(io::Error::new(ErrorKind::InvalidData, "the file is corrupt"));
     };
-    let (owner, lineage) = <(NodeId, Lineage)>::from_all(Bytes::copy_from_slice(body)).map_err(io::Error::other)?;
+    let decoded = <(NodeId, Lineage)>::from_all(Bytes::copy_from_slice(body)).ok().filter(|_| *format == FORMAT);
+    let (owner, lineage) = decoded.ok_or_else(|| io::Error::other("a newer release has written the file"))?;
     // A release that does not know the file leaves it behind when it sets a node's data aside.
     Ok(if owner == node { lineage } else { Lineage::default() })
 }
@@ -137,11 +133,12 @@ mod tests {
     #[test]
     fn lineage_is_loaded_only_if_intact_and_of_this_node() {
         let directory = tempfile::tempdir().expect("a directory");
-        let stored = |node| LineageFile::open(directory.path(), NodeId(node)).stored;
+        let stored =
+            |node| LineageFile::open(directory.path(), NodeId(node)).map(|it| it.stored).map_err(|it| it.kind());
         let mut lineage = Lineage::default();
         lineage.revive();
-        LineageFile::open(directory.path(), NodeId(1)).save(lineage.clone()).expect("written");
-        assert_eq!((stored(1), stored(2)), (lineage, Lineage::default()));
+        LineageFile::open(directory.path(), NodeId(1)).expect("opened").save(lineage.clone()).expect("written");
+        assert_eq!((stored(1), stored(2)), (Ok(lineage), Ok(Lineage::default())));
         let path = directory.path().join(NAME);
         let intact = std::fs::read(&path).expect("read");
         for index in 0..intact.len() {
@@ -149,7 +146,7 @@ mod tests {
             flipped[index] ^= 1;
             for damaged in [&flipped[..], &intact[..index]] {
                 std::fs::write(&path, damaged).expect("written");
-                assert_eq!(stored(1), Lineage::default(), "byte {index}");
+                assert_eq!(stored(1), Err(ErrorKind::InvalidData), "byte {index}");
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A corrupt directory is set aside, and the node starts empty under a new ID.
 
-use crate::data_dir::lineage_file::LineageFile;
+use crate::data_dir::lineage_file::{self, LineageFile};
 use crate::data_dir::set_aside::{self, REVIVED_MARKER};
 use crate::host::memory::MemoryBudget;
 use crate::settings::NodeSettings;
@@ -16,6 +16,7 @@ use scatter_core::node::{RecoverError, StateMachines};
 use scatter_core::store::StoreError;
 use scatter_core::types::{ClusterId, NodeId, Slot};
 use scatter_core::{Boot, BootstrapConfig, Effects, Input, Node};
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,6 +42,14 @@ pub enum BootError {
     /// The recovered state is inconsistent or unusable.
     #[error(transparent)]
     Recover(#[from] RecoverError),
+    /// The evidence about rollbacks cannot be loaded. It may have included a hold.
+    #[error("cannot load {path}: {reason}")]
+    Lineage {
+        /// The file.
+        path: PathBuf,
+        /// The cause. Its kind is [`ErrorKind::InvalidData`] if the file is corrupt.
+        reason: std::io::Error,
+    },
     /// The data belongs to a cluster other than the one in `cluster.id`.
     #[error("the data directory belongs to cluster {found}, but `cluster.id` is {pinned}")]
     OtherCluster {
@@ -141,6 +150,7 @@ fn loses_identity(error: &BootError) -> bool {
         BootError::Log(LogError::Corrupt(_))
         | BootError::Store(StoreError::Corrupt(_))
         | BootError::Recover(RecoverError::GivenUp(_) | RecoverError::Corrupt { .. }) => true,
+        BootError::Lineage { reason, .. } => reason.kind() == ErrorKind::InvalidData,
         // Keep the node ID, because a full or temporarily unreadable disk may recover with its data intact.
         BootError::Log(_)
         | BootError::Store(StoreError::Failed(_) | StoreError::Damaged | StoreError::NoSpace)
@@ -233,11 +243,26 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     }
     let (mut node, mut effects) = Node::recover(config, boot, recovered, machines, crate::host::clock::now())?;
     persist_boot(&mut log, &mut node, &mut effects)?;
-    let mut lineage_file = LineageFile::open(directory, node.id());
+    let mut lineage_file = open_lineage(directory, node.id(), is_revived || own.is_none())?;
     if is_revived {
         complete_revival(directory, &mut lineage_file)?;
     }
     Ok(BootedNode { node, effects, log, reader, store, applier, lineage_file, nonce })
+}
+
+/// Loads the evidence about rollbacks. A new or revived node `may_discard` a file that it cannot load.
+fn open_lineage(directory: &Path, node: NodeId, may_discard: bool) -> Result<LineageFile, BootError> {
+    let path = directory.join(lineage_file::NAME);
+    let open =
+        || LineageFile::open(directory, node).map_err(|reason| BootError::Lineage { path: path.clone(), reason });
+    match open() {
+        Err(error) if may_discard => {
+            tracing::warn!(%error, "discarding the evidence about rollbacks");
+            set_aside::remove(&path)?;
+            open()
+        }
+        result => result,
+    }
 }
 
 /// Records an operator's revival in the node's evidence, so that it applies only once.
@@ -333,6 +358,27 @@ mod tests {
             // Dropping the node simulates an immediate exit.
             assert_eq!(boot(&settings).unwrap().node.record().boot, number);
         }
+    }
+
+    #[test]
+    fn node_never_continues_without_its_lineage_unless_it_is_revived() {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut settings = crate::settings::tests::sample();
+        settings.node.data_dir = scratch.path().to_owned();
+        let (file, id) = (scratch.path().join(lineage_file::NAME), || boot(&settings).unwrap().node.id());
+        std::fs::write(&file, "left by another node").unwrap();
+        let first = id();
+        assert_eq!((id(), set_aside::list(scratch.path()).unwrap().len()), (first, 0));
+
+        let newer_format = [&[2][..], &crc32fast::hash(&[2]).to_le_bytes()].concat();
+        std::fs::write(&file, newer_format).unwrap();
+        assert!(matches!(boot(&settings), Err(BootError::Lineage { .. })));
+        assert!(set_aside::list(scratch.path()).unwrap().is_empty());
+
+        std::fs::write(&file, "corrupt").unwrap();
+        assert_ne!(id(), first);
+        set_aside::revive(&scratch.path().join("set-aside-1")).unwrap();
+        assert_eq!([id(), id()], [first; 2]);
     }
 
     #[test]
