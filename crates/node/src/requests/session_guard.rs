@@ -10,13 +10,15 @@ use scatter_auth::{Caller, Keys, Permission};
 use scatter_core::codec::Encode as _;
 use scatter_core::group::StateMachine;
 use scatter_core::group::session::Session;
-use scatter_core::session::{Lookup, MAX_LOOKUPS, SessionCommand, SessionId, SessionRef};
+use scatter_core::ring::Position;
+use scatter_core::session::{KeptAlive, Lookup, MAX_LOOKUPS, SessionCommand, SessionId, SessionOutcome, SessionRef};
 use scatter_core::store::Store;
-use scatter_core::txn::TxnCommand;
+use scatter_core::txn::{TxnCommand, TxnOutcome};
 use scatter_core::types::Version;
 use scatter_wire::{FORBIDDEN, Refusal, ReplyBody};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::oneshot;
 
 /// The maximum number of checks that queue in front of the apply thread's writes.
@@ -90,6 +92,18 @@ pub(super) fn with_creator(command: &TxnCommand, waiter: &mut Waiter) -> Option<
     command.created_by(creator).map(|command| TxnCommand::Session { command })
 }
 
+/// Reports the `unchecked` sessions of a batch of keep-alives as not served, so that the client sends them again.
+fn with_unserved(mut reply: ReplyBody, unchecked: &[bool]) -> ReplyBody {
+    if let ReplyBody::Txn { outcome: TxnOutcome::Session { outcome }, .. } = &mut reply
+        && let SessionOutcome::KeptAlive { results } = outcome
+    {
+        for (result, _) in results.iter_mut().zip(unchecked).filter(|(_, is_unchecked)| **is_unchecked) {
+            *result = KeptAlive::NotServed;
+        }
+    }
+    reply
+}
+
 impl NodeService {
     /// Proposes an `End` or a `Bind` if its sender may use the session.
     pub(super) fn guard_session(&self, id: SessionId, caller: Caller, command: Bytes, waiter: Waiter) {
@@ -109,29 +123,43 @@ impl NodeService {
 
     /// Proposes keep-alives. The sessions that the sender may not use look absent, so they do not fail the batch. A
     /// session without details is renewed, because the sender could be its creator.
-    pub(super) fn guard_keep_alives(
+    pub(crate) fn guard_keep_alives(
         &self,
-        replica: Arc<ReplicaView>,
+        position: Position,
         mut sessions: Vec<SessionRef>,
         caller: Caller,
-        waiter: Waiter,
+        mut waiter: Waiter,
     ) {
         let ids = sessions.iter().map(|session| session.id).collect();
         let (service, check) = (self.clone(), SessionCheck { ids, caller: Some(caller), writable: None });
         tokio::spawn(async move {
-            let _permit = service.keep_alive_checks.acquire().await;
-            let findings = match service.check_at(replica, check, &waiter).await {
+            let findings = async {
+                let replica = service.confirmed_leader(&position).await?;
+                let _permit = service.keep_alive_checks.acquire().await;
+                service.check_at(replica, check, &waiter).await
+            };
+            let findings = match findings.await {
                 Ok(findings) => findings,
                 Err(refused) => return waiter.answer(refused),
             };
+            // The group may gain the range of an unchecked session before it applies the command.
+            let unchecked = Vec::from_iter(sessions.iter().map(|session| !findings.contains_key(&session.id)));
             for SessionRef { id, .. } in &mut sessions {
-                if findings.get(id).is_some_and(|it| !it.may_use && it.lookup != Lookup::Unknown) {
+                if findings.get(id).is_none_or(|it| !it.may_use && it.lookup != Lookup::Unknown) {
                     // No session is created at this revision.
                     id.created = Version(0);
                 }
             }
             let command = TxnCommand::Session { command: SessionCommand::KeepAlive { sessions } };
-            service.txn_command(command.to_bytes(), waiter);
+            if !unchecked.contains(&true) {
+                return service.txn_command(command.to_bytes(), waiter);
+            }
+            let (sender, reply) = oneshot::channel();
+            service.txn_command(command.to_bytes(), Waiter::Task(sender, Instant::now(), *waiter.origin()));
+            waiter.answer(match reply.await {
+                Ok(Ok(reply)) => with_unserved(reply, &unchecked),
+                Ok(Err(_)) | Err(_) => ReplyBody::refused(Refusal::Unknown),
+            });
         });
     }
 

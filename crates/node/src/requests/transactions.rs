@@ -66,7 +66,7 @@ impl NodeService {
         if let TxnCommand::Session { command: SessionCommand::KeepAlive { sessions } } = &command
             && let Some(caller) = take_restricted(&mut waiter)
         {
-            return self.guard_keep_alives(replica, sessions.clone(), caller, waiter);
+            return self.guard_keep_alives(key.position(), sessions.clone(), caller, waiter);
         }
         let bytes = with_creator(&command, &mut waiter).map_or(bytes, |creation| creation.to_bytes());
         replica.stats.on_write(key);
