@@ -4,6 +4,7 @@ use crate::serving::ReplicaTable;
 use crate::storage::directories;
 use parking_lot::Mutex;
 use scatter_core::check::{Check, CheckResult};
+use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::GroupId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -28,9 +29,16 @@ pub(crate) struct CheckRecord {
     settled_slot: u64,
     /// The last disputed check, unless a majority has agreed since.
     pub(crate) dispute: Option<scatter_status::Check>,
+    /// The start and end of the group's range at the last update.
+    range: Option<[Vec<u8>; 2]>,
 }
 
 impl CheckRecord {
+    fn range(&self) -> Option<KeyRange> {
+        let [start, end] = self.range.clone()?.map(|bytes| Position(bytes.into()));
+        Some(KeyRange { start, end })
+    }
+
     fn update(&mut self, group: GroupId, check: Option<&Check>, now_ms: u64) {
         // A time from a clock that was ahead must not hide that checks have stopped.
         self.first_seen_ms = self.first_seen_ms.min(now_ms);
@@ -71,11 +79,30 @@ impl CheckHistory {
 
     /// Records the latest checks of `replicas`, and forgets all other groups.
     pub(crate) fn update(&self, replicas: &ReplicaTable) {
+        self.update_groups(replicas.iter().map(|replica| (replica.group, &replica.range, replica.check.as_ref())));
+    }
+
+    /// A group that has gained keys in a split, merge or repartition inherits the dispute of their previous owner.
+    fn update_groups<'a>(&self, groups: impl Iterator<Item = (GroupId, &'a KeyRange, Option<&'a Check>)>) {
         let (mut records, now_ms) = (self.0.lock(), now_ms());
-        records.retain(|group, _| replicas.group(*group).is_some());
-        for replica in replicas.iter() {
+        let mut earlier = std::mem::take(&mut *records);
+        let disputes = Vec::from_iter(earlier.values().filter_map(|it| Some((it.dispute.clone()?, it.range()?))));
+        for (group, range, check) in groups {
             let new = CheckRecord { first_seen_ms: now_ms, ..CheckRecord::default() };
-            records.entry(replica.group).or_insert(new).update(replica.group, replica.check.as_ref(), now_ms);
+            let mut record = earlier.remove(&group).unwrap_or(new);
+            let old_range = record.range();
+            if old_range.as_ref().is_none_or(|old| !old.encloses(range))
+                && let Some((dispute, _)) = disputes.iter().find(|(_, disputed)| disputed.overlaps(range))
+            {
+                record.dispute = Some(scatter_status::Check { group: group.to_string(), ..dispute.clone() });
+                // A check that began before the group grew does not cover the disputed keys.
+                if let Some(check) = check.filter(|_| old_range.is_some()) {
+                    record.settled_slot = record.settled_slot.max(check.slot.0);
+                }
+            }
+            record.range = Some([&range.start, &range.end].map(|position| position.0.to_vec()));
+            record.update(group, check, now_ms);
+            records.insert(group, record);
         }
     }
 
@@ -126,6 +153,37 @@ mod tests {
             restarted.load(directory.path());
             record = restarted.get(group).unwrap();
             assert_eq!((record.agreed_ms, record.dispute.is_some()), expected, "at {now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_dispute_follows_its_keys_through_splits_merges_and_repartitions() {
+        let check = |slot, digests: [u128; 3]| {
+            let digests = (1..).map(NodeId).zip(digests.map(Some)).collect();
+            Check { slot: Slot(slot), started: Duration::ZERO, configuration: ConfigurationVersion(1), digests }
+        };
+        let (disputed, agreed) = (Some(check(1, [7, 8, 9])), |slot| Some(check(slot, [7; 3])));
+        let directory = tempfile::tempdir().unwrap();
+        // Each group has its ID, the start and end of its range, and its latest check.
+        for (step, groups, expected) in [
+            ("check", vec![(1, 0, 4, disputed), (2, 4, 0, None)], &[1][..]),
+            ("split", vec![(1, 0, 2, None), (3, 2, 4, None), (2, 4, 0, None)], &[1, 3]),
+            ("agreement", vec![(1, 0, 2, agreed(2)), (3, 2, 4, None), (2, 4, 0, None)], &[3]),
+            ("merge", vec![(1, 0, 4, agreed(3)), (2, 4, 0, None)], &[1]),
+            ("earlier check", vec![(1, 0, 4, agreed(3)), (2, 4, 0, None)], &[1]),
+            ("repartition", vec![(1, 0, 3, None), (2, 3, 0, None)], &[1, 2]),
+            ("agreements", vec![(1, 0, 3, agreed(4)), (2, 3, 0, agreed(1))], &[]),
+        ] {
+            let position = |byte: u8| Position(vec![byte].into());
+            let groups = Vec::from_iter(groups.into_iter().map(|(group, start, end, check)| {
+                (GroupId(group), KeyRange { start: position(start), end: position(end) }, check)
+            }));
+            let history = CheckHistory::default();
+            history.load(directory.path());
+            history.update_groups(groups.iter().map(|(group, range, check)| (*group, range, check.as_ref())));
+            save(directory.path(), &history.all()).unwrap();
+            let found = Vec::from_iter(history.all().into_values().filter_map(|record| Some(record.dispute?.group)));
+            assert_eq!(found, Vec::from_iter(expected.iter().map(|group| GroupId(*group).to_string())), "{step}");
         }
     }
 
