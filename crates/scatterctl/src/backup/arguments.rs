@@ -94,7 +94,7 @@ pub(crate) struct Undo {
     /// Reverts only the keys with this prefix, which must cover whole transactions; may be repeated
     #[arg(long)]
     pub(super) prefix: Vec<OsString>,
-    /// Also reverts the keys in doubt, whose changes may lie just before --from or just after --to
+    /// Also reverts the keys in doubt, which may have changed just before --from, or after --to
     #[arg(long)]
     pub(super) include_doubtful: bool,
     /// Reverts key by key, and skips keys that have changed again or are in doubt; this can divide a transaction

@@ -37,7 +37,8 @@ enum Action {
     Delete,
     /// The key has changed after the period, or belongs to a session.
     Skip,
-    /// The key has a change that may lie on either side of `--from` or `--to`.
+    /// The key has a change that may lie on either side of `--from` or `--to`, or may have a later one that is missing
+    /// from the backup.
     Doubt,
     /// The key already has its earlier state.
     None,

@@ -182,6 +182,32 @@ async fn key_that_was_deleted_again_after_the_period_stays_deleted() {
 }
 
 #[tokio::test]
+async fn absent_key_is_in_doubt_if_the_backup_lacks_later_changes() {
+    for (has_gap, message) in [(true, "deleted again, because the backup has a gap"), (false, "is damaged")] {
+        let setup = Setup::new().await;
+        let [from, to] = damage(&setup).await;
+        if has_gap {
+            let mut data = sample_with(&[]);
+            data.retain(|key, _| key != b"users/1");
+            setup.follow_after_gap("t", data).await;
+        } else {
+            setup.deliver(300, &[put("users/1", 250), delete("users/1", 300)]);
+            setup.follow_once("t").await;
+            let files = fs::read_dir(setup.path(&setup.chains("t", "location").await[0])).unwrap().map(Result::unwrap);
+            let last =
+                files.filter(|file| file.file_name().to_string_lossy().starts_with("0000000")).map(|it| it.path());
+            fs::write(last.max().unwrap(), "damaged").unwrap();
+        }
+        setup.take_data();
+        let undo = format!("backup undo t --from {from} --to {to}");
+        setup.expect(4, &undo, message).await;
+        setup.expect(4, &format!("{undo} --partial"), "doubt   users/1").await;
+        assert_eq!(values(&setup), "");
+        setup.expect(0, &format!("{undo} --include-doubtful"), "restored 1 key").await;
+    }
+}
+
+#[tokio::test]
 async fn interrupted_undo_continues_only_with_absolute_times() {
     let setup = Setup::new().await;
     let [from, to] = damage(&setup).await;

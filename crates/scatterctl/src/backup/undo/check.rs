@@ -8,6 +8,7 @@ use crate::backup::moment::Moment;
 use crate::backup::temporary_error;
 use crate::error::{Exit, Failure};
 use crate::keys::{has_content, printable, progress};
+use crate::output::print_stderr;
 use crate::response;
 use crate::server::Effect;
 use futures::{StreamExt as _, stream};
@@ -47,13 +48,23 @@ impl Job<'_> {
     pub(super) async fn check(&self, plan: Plan) -> Result<Checked, Failure> {
         let (mut differences, bar) = (plan.differences().map_err(temporary_error)?, progress("checking", None));
         let (mut sets, mut returned, mut restores, mut deletes) = (SetsBuilder::new(), HashSet::new(), 0, 0);
+        let mut notice = plan.why_incomplete.as_ref();
         while let batch = differences.next_batch().map_err(temporary_error)?
             && !batch.is_empty()
         {
             let examine = async |difference: Difference| (self.examine(&difference).await, difference.old);
             let mut findings = stream::iter(batch).map(&examine).buffered(MAX_CONCURRENT_REQUESTS);
             while let Some((finding, old)) = findings.next().await {
-                let (finding, set) = (finding.map_err(of_key(old.key()))?, plan.links.set_of(old.key()));
+                let (mut finding, set) = (finding.map_err(of_key(old.key()))?, plan.links.set_of(old.key()));
+                // An absent key has no version, so only the backup can show that it was written and deleted again.
+                if plan.why_incomplete.is_some() && matches!(finding, Finding::Untouched { version: 0, .. }) {
+                    finding = Finding::Left(Action::Doubt);
+                    if let Some(why) = notice.take() {
+                        bar.suspend(|| {
+                            print_stderr(&format!("absent keys may have been deleted again, because {why}"))
+                        });
+                    }
+                }
                 let (Finding::Untouched { action, .. } | Finding::Left(action)) = finding else {
                     self.count(Action::None, 1);
                     returned.extend(set);

@@ -4,6 +4,7 @@ use super::edge::Edge;
 use super::links::{Changes, Links};
 use crate::backup::arguments::Undo;
 use crate::backup::chain::Chain;
+use crate::backup::change_file::Point;
 use crate::backup::data_file::Selection;
 use crate::backup::moment::{CLOCK_TOLERANCE, Moment};
 use crate::backup::replay::{BATCH_BYTES, RestorePoint};
@@ -11,8 +12,11 @@ use crate::backup::sorter::{MAX_BUFFER_BYTES, Reader, Row, Run, Sorter};
 use crate::backup::store::Store;
 use crate::backup::temporary_error;
 use crate::error::Failure;
-use crate::output::print_stderr;
 use std::io;
+use std::time::Duration;
+
+/// A running follower's last restore point is younger than this. The time since an older one counts as a gap.
+const MAX_POINT_AGE: Duration = Duration::from_secs(60);
 
 /// A key that has changed in the period, or may have.
 pub(super) struct Difference {
@@ -28,6 +32,8 @@ pub(super) struct Plan {
     pub(super) from: Moment,
     pub(super) to: Moment,
     pub(super) links: Links,
+    /// The reason why the backup may lack writes after the period. Keys that are still absent are then in doubt.
+    pub(super) why_incomplete: Option<String>,
     /// The keys at the outer bounds of both edges, those at the inner bounds if they differ, and the later writes.
     runs: [Option<Run>; 5],
 }
@@ -45,15 +51,17 @@ impl Plan {
             }
             edge.point.replay_through(version, selections).await.map(Some)
         };
+        let (later, why_incomplete) = later_writes(source, &to, selections).await?;
+        let why_incomplete = why_incomplete.filter(|_| !options.include_doubtful);
         let runs = [
             Some(from.point.replay_through(from.earliest, selections).await?),
             Some(to.point.replay_through(to.latest, selections).await?),
             inner(&from, from.latest).await?,
             inner(&to, to.earliest).await?,
-            Some(later_writes(source, &to, selections).await?),
+            Some(later),
         ];
         let links = if options.partial { Links::default() } else { link(source, [&from, &to], selections).await? };
-        Ok(Self { from: from.time, to: to.time, links, runs })
+        Ok(Self { from: from.time, to: to.time, links, why_incomplete, runs })
     }
 
     /// Reads from the start. Only one result may be in use.
@@ -69,19 +77,17 @@ async fn link(source: &Store, [from, to]: [&Edge; 2], selections: &[Selection]) 
         let is_wanted = from.earliest < row.version && row.version <= to.latest && !row.is_expiry;
         if is_wanted { changes.push(row.key(), row.version) } else { Ok(()) }
     };
-    let (mut ends, damage) = read_changes(source, from, Some(to.point.time), &[Selection::default()], add).await?;
+    let (ends, damage) = read_changes(source, from, Some(to.point.time), &[Selection::default()], add).await?;
     if let Some(Failure { text, .. }) = damage.first() {
         return Ok(Links::unknown(format!("damage that hides which keys changed together ({text})")));
     }
-    ends.sort_by_key(|end| end.point.base.received_ms);
     let (mut reached, mut has_gap) = (&from.point, false);
     // Each gap gets a version that no write has.
     for (nth, end) in (0..).zip(&ends) {
         if reached.time >= end.time.min(to.point.time) {
             continue;
         }
-        let base = &end.point.base;
-        if base.version > reached.point.version || base.received_ms > reached.time.0 {
+        if is_gap((reached.time, &reached.point), &end.point) {
             has_gap |= read_gap(reached, end, |key| changes.push(key, u64::MAX - nth)).await? > 1;
         }
         reached = end;
@@ -89,6 +95,11 @@ async fn link(source: &Store, [from, to]: [&Edge; 2], selections: &[Selection]) 
     let mut links = changes.link().map_err(temporary_error)?;
     links.has_gap = has_gap;
     Ok(links)
+}
+
+/// Returns true if the chain of `after` begins later than the restore point `before`.
+fn is_gap((time, before): (Moment, &Point), after: &Point) -> bool {
+    after.base.version > before.version || after.base.received_ms > time.0
 }
 
 /// Visits and counts the keys that differ between `before` and the full backup of `after`. Any of them may have changed
@@ -121,21 +132,36 @@ async fn read_gap(
     Ok(count)
 }
 
-/// Returns the keys that were written or deleted after the period, without their values.
-async fn later_writes(source: &Store, end: &Edge, selections: &[Selection]) -> Result<Run, Failure> {
-    let mut sorter = Sorter::new(MAX_BUFFER_BYTES);
+/// Returns the keys that were written or deleted after the period, without their values, and the reason why some may
+/// be missing.
+async fn later_writes(source: &Store, end: &Edge, selections: &[Selection]) -> Result<(Run, Option<String>), Failure> {
+    let (mut sorter, now) = (Sorter::new(MAX_BUFFER_BYTES), Moment::now());
     let visit = |row: Row| {
         if row.version <= end.latest || row.is_expiry { Ok(()) } else { sorter.push(Row { value: None, ..row }) }
     };
-    let (_, damage) = read_changes(source, end, None, selections, visit).await?;
-    for Failure { text, .. } in damage {
-        print_stderr(&format!("warning: keys deleted again after --to may return: {text}"));
+    let (ends, damage) = read_changes(source, end, None, selections, visit).await?;
+    let ends = Vec::from_iter(ends.iter().map(|end| (end.time, &end.point)));
+    let gap = first_gap((end.point.time, &end.point.point), &ends, now);
+    Ok((sorter.finish().map_err(temporary_error)?, damage.into_iter().next().map(|failure| failure.text).or(gap)))
+}
+
+/// Describes the first gap between `reached` and `now`. `ends` has the last restore points of the chains in between.
+fn first_gap<'a>(mut reached: (Moment, &'a Point), ends: &[(Moment, &'a Point)], now: Moment) -> Option<String> {
+    for &(time, end) in ends {
+        if time <= reached.0 {
+            continue;
+        }
+        if is_gap(reached, end) {
+            return Some(format!("the backup has a gap after {}", reached.0));
+        }
+        reached = (time, end);
     }
-    sorter.finish().map_err(temporary_error)
+    (now.since(reached.0) > MAX_POINT_AGE).then(|| format!("the backup ends at {}", reached.0))
 }
 
 /// Visits at least the changes from `start` to the restore point at `end`, or else to the last one, in all chains of
-/// the cluster. Returns the last restore point that was read in each chain, and the damage that has hidden changes.
+/// the cluster. Returns the last restore point that was read in each chain, in the order of the chains' starts, and the
+/// damage that has hidden changes.
 async fn read_changes(
     source: &Store,
     start: &Edge,
@@ -167,6 +193,7 @@ async fn read_changes(
             Err(failure) => damage.push(failure),
         }
     }
+    ends.sort_by_key(|end| end.point.base.received_ms);
     Ok((ends, damage))
 }
 
@@ -226,6 +253,24 @@ fn needs_undo(old: &Row, new: &Row) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::change_file::Base;
+
+    #[test]
+    fn later_writes_are_complete_only_if_overlapping_chains_reach_the_present() {
+        let chain_from = |received_ms| {
+            let base = Base { cluster: String::new(), cluster_name: None, version: 1, received_ms };
+            Point { base, version: 1, requested_ms: 0, cursors: Vec::new(), spans: Vec::new(), boots: Vec::new() }
+        };
+        for (second_start, now, expected) in
+            [(20_000, 150_000, None), (20_001, 150_000, Some("has a gap")), (20_000, 150_001, Some("ends at"))]
+        {
+            let (first, second) = (chain_from(0), chain_from(second_start));
+            let ends = [(Moment(20_000), &first), (Moment(90_000), &second)];
+            let gap = first_gap((Moment(10_000), &first), &ends, Moment(now));
+            assert_eq!(gap.is_some(), expected.is_some(), "{gap:?}");
+            assert!(gap.unwrap_or_default().contains(expected.unwrap_or_default()));
+        }
+    }
 
     #[test]
     fn shortened_ttls_are_undone_but_renewals_and_punctual_expiries_are_not() {
