@@ -60,7 +60,7 @@ use scatter_core::{Effects, Input, Node};
 use scatter_wire::Identity;
 use shutdown::{LeadershipTransfer, Phase, TRANSFER_TIMEOUT};
 use status_view::VIEW_INTERVAL;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;

@@ -16,7 +16,7 @@ const MAX_RECORDS: usize = 4096;
 /// The vote numbers that pass in a microsecond.
 const NUMBERS_PER_MICROSECOND: u64 = 1 << 10;
 
-/// The least length of a blank. It covers the lost votes of one boot, whatever the clock shows.
+/// The least length of a blank. It covers the votes that followed the previous blank, whatever the clock shows.
 const MIN_BLANK: u64 = 1 << 24;
 
 /// The structural votes of one node.
@@ -171,7 +171,7 @@ mod tests {
         same_boot.add_vote(Wall(15 * SECOND));
         let restored = boot(&boot(&snapshot, 30, 5), 40, 5);
         assert!(restored.denies(&same_boot) && restored.denies(&boot(&snapshot, 20, 1)));
-        assert!(boot(&snapshot, 1, 0).denies(&same_boot), "within one boot, the clock does not matter");
+        assert!(boot(&snapshot, 1, 0).denies(&same_boot), "the clock matters only if a blank was lost");
         assert!(restored.denies(&boot(&same_boot, 50, 1)), "the lost disk can return, and vote again");
         let promised = boot(&snapshot, 20, 0);
         assert!(!restored.denies(&promised) && !promised.denies(&restored));

@@ -41,10 +41,10 @@ fn split_is_applied_only_once_its_votes_are_in_the_log() {
     let group = cluster.group();
     let decided = |node| cluster.statuses(node).iter().find(|it| it.replica.group == group).map(|it| it.decided);
     assert_eq!(decided(follower), cluster.leader().and_then(decided));
-    assert_eq!(cluster.statuses(follower).len(), 1);
+    assert_eq!(cluster.process(follower).applier.applied_slots().len(), 1);
     cluster.hold_fsync(follower, false);
     cluster.run(10);
-    assert_eq!(cluster.statuses(follower).len(), 2);
+    assert_eq!(cluster.process(follower).applier.applied_slots().len(), 2);
 }
 
 #[test]
