@@ -123,6 +123,8 @@ pub struct Event {
     pub changes: Vec<Change>,
     /// The cursor that resumes the watch after this event.
     pub cursor: Arc<Cursor>,
+    /// The watcher's cursor before the changes. Replies without changes can have moved it since the previous event.
+    pub(super) start: Option<Arc<Cursor>>,
     /// The highest [`super::PollReply::gap_end`] that the watch has seen.
     pub(crate) gap_end: Version,
     /// A cache for the event's text, so that a gateway encodes it once for all watchers.
@@ -135,7 +137,15 @@ impl Event {
     /// Creates an event.
     #[must_use]
     pub const fn new(kind: EventKind, changes: Vec<Change>, cursor: Arc<Cursor>) -> Self {
-        Self { kind, changes, cursor, gap_end: Version(0), rendered: OnceLock::new(), attributes: AttributeList::EMPTY }
+        Self {
+            kind,
+            changes,
+            cursor,
+            start: None,
+            gap_end: Version(0),
+            rendered: OnceLock::new(),
+            attributes: AttributeList::EMPTY,
+        }
     }
 
     /// Sets the attributes of the changes.

@@ -10,7 +10,7 @@ pub struct Parts<'a> {
     pub changes: Vec<&'a Change>,
     /// The attributes of each of `changes`.
     pub attributes: Vec<&'a Attributes>,
-    before: &'a Cursor,
+    before: Cursor,
     after: &'a Cursor,
 }
 
@@ -18,7 +18,9 @@ impl<'a> Parts<'a> {
     /// `before` is the cursor of the previous event. Returns `None` in the rare case that the event has several
     /// commands for keys that `before` has not listed.
     #[must_use]
-    pub fn new(event: &'a Event, before: &'a Cursor) -> Option<Self> {
+    pub fn new(event: &'a Event, before: &Cursor) -> Option<Self> {
+        // Positions that have passed a gap without a change must not step back into it, or a resumed watch would reset.
+        let before = before.joined(event.start.as_deref().unwrap_or(before));
         let mut sorted = Vec::from_iter(event.changes.iter().zip((0..).map(|index| event.attributes(index))));
         sorted.sort_by_cached_key(|(change, _)| (change.revision, change.key.position()));
         let (changes, attributes): (Vec<_>, _) = sorted.into_iter().unzip();

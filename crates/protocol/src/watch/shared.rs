@@ -124,7 +124,8 @@ impl SharedFeed {
             follower.cursor = Arc::new(before.joined(&event.cursor));
             let changes = new.clone().map(|at| event.changes[at].clone()).collect();
             let attributes = new.map(|at| event.attributes(at).clone()).collect();
-            let own = Event::new(event.kind, changes, follower.cursor.clone()).with_attributes(attributes);
+            let mut own = Event::new(event.kind, changes, follower.cursor.clone()).with_attributes(attributes);
+            own.start.clone_from(&event.start);
             if own.kind != EventKind::Changes || !own.changes.is_empty() {
                 return Next::Event(Arc::new(own));
             }

@@ -176,9 +176,12 @@ impl Watcher {
             return Ok(());
         };
         let from = sent.from.clone().or_bug(Bug::PageAdvancesEarlierKeys, || self.stripes[at].from.clone());
-        self.cursor = Arc::new(self.cursor.raised((from, self.spec.inner_bound(to)), through));
+        let raised = Arc::new(self.cursor.raised((from, self.spec.inner_bound(to)), through));
+        let start = std::mem::replace(&mut self.cursor, raised);
         if !changes.is_empty() {
-            self.events.push(Event::new(EventKind::Changes, changes, self.cursor.clone()).with_attributes(attributes));
+            let mut event = Event::new(EventKind::Changes, changes, self.cursor.clone()).with_attributes(attributes);
+            event.start = Some(start);
+            self.events.push(event);
         }
         let has_grown = self.follow_boundary(at, self.spec.inner_bound(reply.group_end.clone()))?;
         self.subscribe(at, reply.group, now);

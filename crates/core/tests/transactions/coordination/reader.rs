@@ -42,7 +42,7 @@ impl Reader {
         let Some(parts) = Parts::new(last, &before.cursor) else { return };
         let count = count % parts.changes.len();
         let Some(cursor) = parts.cursor_after(count) else { return };
-        *last = Event::new(last.kind, parts.changes[..count].iter().copied().cloned().collect(), cursor.into());
+        (last.changes, last.cursor) = (parts.changes[..count].iter().copied().cloned().collect(), cursor.into());
     }
 
     /// Sends the due polls, and handles the ready replies. Returns false if there were none.
