@@ -285,8 +285,8 @@ bugs! {
     CeilingStandsStill => "ceiling-stands-still",
     /// A watch resumes from a revision that its group has skipped.
     GapIgnored => "gap-ignored",
-    /// A cursor inside a gap resumes because an unwatched key has changed at its revision.
-    GapExcusedByOtherKeys => "gap-excused-by-other-keys",
+    /// After a merge, a reply moves a cursor into a gap of some of its positions.
+    ReplyEndsInGap => "reply-ends-in-gap",
     /// A range transfer moves positions without their gaps.
     GapsStayBehind => "gaps-stay-behind",
     /// A sole founder founds a cluster although a node of another cluster has dialled its address.

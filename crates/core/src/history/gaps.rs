@@ -5,7 +5,7 @@ use crate::codec_struct;
 use crate::planted::{Bug, OrBug};
 use crate::ring::{KeyRange, Position};
 use crate::types::Version;
-use crate::watch::Span;
+use crate::watch::{Span, is_before};
 
 /// The number of gaps that a group keeps.
 const MAX_GAPS: usize = 32;
@@ -108,6 +108,13 @@ impl Gaps {
     /// Returns a revision from which on no cursor is inside a gap.
     pub(crate) fn end(&self) -> Version {
         self.list.last().map_or(self.forgotten, |gap| gap.until.max(self.forgotten))
+    }
+
+    /// Iterates over the positions inside a span at which a gap begins or ends, with the gap's `after` and `until`.
+    pub(crate) fn edges(&self, (from, to): &Span) -> impl Iterator<Item = (&Position, Version, Version)> {
+        let edges =
+            self.list.iter().flat_map(|gap| gap.to.iter().chain([&gap.from]).map(|at| (at, gap.after, gap.until)));
+        edges.filter(move |(at, ..)| from < *at && is_before(at, to.as_ref()))
     }
 
     /// Returns the highest revision that the gaps alone prove equivalent to a cursor at `revision`. Returns `None` if

@@ -158,6 +158,7 @@ pub struct PollReply {
     /// The group that answered.
     pub group: GroupId,
     /// The first position after [`Poll::position`] that the group does not serve, or `None` for the end of the ring.
+    /// For a cursor from before a merge, it can be the former boundary instead.
     pub group_end: Option<Position>,
     /// The group's revision.
     pub head: Version,

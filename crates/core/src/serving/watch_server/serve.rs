@@ -3,7 +3,7 @@
 use super::backfill::initial_fill;
 use crate::group::{GroupState, StateMachine, TabletMap, read_watched_page};
 use crate::planted::{Bug, OrBug};
-use crate::ring::Key;
+use crate::ring::{Key, Position};
 use crate::scan::{Page, PageLimits, Row, Scan};
 use crate::store::{RangeScan, Store, StoreError};
 use crate::time::{Instant, LogTime};
@@ -11,11 +11,12 @@ use crate::types::FeatureLevel;
 use crate::types::Version;
 use crate::watch::{
     Batch, Change, ChangeKind, Cursor, Feed, MIN_RETENTION, Poll, PollReply, Query, SHORT_WAIT, Span, WatchLimits,
+    is_before,
 };
 use bytes::Bytes;
 
 /// The number of changes that one poll examines, including those of other keys. It bounds the pause of the applier.
-/// After a merge, a poll continues to the end of a gap or to a change of its own keys.
+/// After a merge, a poll continues to the end of a gap in which only other keys have changed.
 pub(crate) const MAX_EXAMINED: usize = 20_000;
 
 /// The reason why a node does not answer a poll.
@@ -101,6 +102,7 @@ pub(super) fn serve<S: Store>(
     let (group, head, log_time) = (state.group, state.revision, state.log_time);
     let is_open = state.feature_level >= FeatureLevel::FLOOR;
     let group_end = state.served_until(&from).filter(|_| is_open).ok_or(PollError::NotServed)?;
+    let group_end = group_end.into_iter().chain(former_group_end(&machine.feed, state, poll)).min();
     let scan = poll.scan.clipped((from, group_end.clone().or_bug(Bug::PollPassesGroupEnd, || None)));
     if poll.query.is_read() {
         // Lookups of absent keys are numerous, and would use up the room for subscriptions.
@@ -141,6 +143,22 @@ pub(super) fn serve<S: Store>(
     Ok(Served::Reply(PollReply { batch, ..reply }))
 }
 
+/// Returns the position at which a poll must end as if its group had not merged.
+///
+/// A reply gives one revision to all its positions. If it had changes from inside a gap of only some of them, a cursor
+/// within the reply would look like one of a lost history. One side of the gap's edge therefore passes the gap first.
+fn former_group_end(feed: &Feed, state: &GroupState, poll: &Poll) -> Option<Position> {
+    let (Query::Changes { after: cursor }, span) = (&poll.query, poll.scan.span()) else { return None };
+    let edges = state.history.gaps.edges(&span).filter(|(edge, after, until)| {
+        let cursor = cursor.within(&span);
+        let behind = || cursor.spans().filter(|(_, revision)| *revision < Some(*until));
+        behind().any(|((from, _), _)| from < **edge)
+            && behind().any(|((_, to), _)| is_before(edge, to.as_ref()))
+            && feed.after(*after).next().is_some_and(|record| record.change.revision <= *until)
+    });
+    edges.map(|(edge, ..)| edge).min().cloned().or_bug(Bug::ReplyEndsInGap, || None)
+}
+
 /// Returns a revision above which the feed is complete and has no change of `scan`.
 fn unchanged_since(feed: &Feed, scan: &Scan) -> Option<Version> {
     let floor = feed.highest_floor(&scan.span())?;
@@ -150,15 +168,8 @@ fn unchanged_since(feed: &Feed, scan: &Scan) -> Option<Version> {
 }
 
 /// Returns true if a cursor at `revision` belongs to the group's history, and the feed has all later changes of `span`.
-fn can_resume(feed: &Feed, state: &GroupState, scan: &Scan, span: &Span, revision: Version) -> bool {
-    // A reply or a divided event can end at or just before a change of the watched keys. After a merge, that change can
-    // be inside a gap of the other positions.
-    let is_at_change = || {
-        let later = feed.after(Version(revision.0.saturating_sub(1)));
-        let mut next = later.take_while(|record| record.change.revision <= revision.next());
-        next.any(|record| scan.covers(&record.position).or_bug(Bug::GapExcusedByOtherKeys, || true))
-    };
-    let equivalent = state.history.gaps.skip(span, revision).or_else(|| is_at_change().then_some(revision));
+fn can_resume(feed: &Feed, state: &GroupState, span: &Span, revision: Version) -> bool {
+    let equivalent = state.history.gaps.skip(span, revision);
     revision <= state.revision && equivalent.is_some_and(|revision| feed.is_complete(span, revision))
 }
 
@@ -174,17 +185,16 @@ fn read_changes(
     let (after, head) = (after.within(&scan.span()), state.revision);
     let mut through = head;
     for (span, revision) in after.spans() {
-        through = through.min(revision.filter(|it| can_resume(feed, state, scan, &scan.within(span), *it))?);
+        through = through.min(revision.filter(|it| can_resume(feed, state, &scan.within(span), *it))?);
     }
     let (mut changes, mut bytes, to) = (Vec::new(), 0, scan.span().1);
     for (examined, record) in feed.after(through).enumerate() {
         let starts_command = (record.change.revision > through).or_bug(Bug::ReplyCutsCommand, || true);
         let is_full = bytes >= max_bytes as usize || examined >= MAX_EXAMINED;
-        // A reply that ended inside a gap, but not at one of its changes, would be taken for one of a lost history.
+        // A reply that ended inside a gap would be taken for one of a lost history.
         let may_end = || {
-            let is_at_change = changes.last().is_some_and(|(change, _): &(Change, _)| change.revision == through);
             let mut raised = after.spans().filter(|(_, revision)| *revision < Some(through));
-            is_at_change || raised.all(|(span, _)| state.history.gaps.skip(&scan.within(span), through).is_some())
+            raised.all(|(span, _)| state.history.gaps.skip(&scan.within(span), through).is_some())
         };
         if starts_command && is_full && may_end() {
             return Some(Batch::new(to, through, changes));

@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
 use scatter_core::entry::EntryKind;
 use scatter_core::group::Limits;
+use scatter_core::history::Mark;
 use scatter_core::ring::KeyRange;
 use scatter_core::scan::Scan;
 use scatter_core::serving::{Served, WatchServer};
@@ -32,14 +33,16 @@ proptest! {
 
     /// Each key is a counter, so a gap or a duplicate shows in its values.
     #[test]
-    fn changes_come_once_and_in_order(steps in vec((0..12u8, 1..12usize, 12..24usize), 0..80)) {
+    fn changes_come_once_and_in_order(steps in vec((0..14u8, 1..12usize, 12..24usize), 0..80)) {
         let reply_bytes = [9, 900][steps.len() % 2];
         let mut ring = limited(&[8], WatchLimits { reply_bytes, ..WatchLimits::default() });
         let all: Vec<usize> = (0..24).collect();
         ring.run(each(&all, add(1))).unwrap();
         let mut reader = Reader::new(&mut ring, Scan::all(), Start::State);
         reader.step(&mut ring).unwrap();
+        let mut elections = 0;
         for (kind, low, high) in steps {
+            ring.wall.0 += 10;
             let at = key(if high % 2 == 0 { low } else { high });
             let (group, range) = ring.owner(&at).map(|group| (group, ring.state(group).range.clone())).unwrap();
             let next = ring.groups().into_iter().find(|it| *it != group && ring.state(*it).range.start == range.end);
@@ -55,6 +58,11 @@ proptest! {
                     reader.resume(&mut ring);
                 }
                 (4..8, _) => _ = ring.run(each(&[low, high], add(1))).unwrap(),
+                (8..10, _) if elections < 8 => {
+                    (elections, ring.wall.0) = (elections + 1, ring.wall.0 + 1_000);
+                    let mark = Mark { slot: ring.state(group).applied.next(), ..Mark::default() };
+                    ring.append(group, EntryKind::Mark, &mark);
+                }
                 _ => _ = reader.step(&mut ring).unwrap(),
             }
         }

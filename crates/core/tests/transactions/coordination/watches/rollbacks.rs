@@ -1,6 +1,6 @@
 //! Watches and long polls across new leaders, restarts and rollbacks of the store.
 
-use super::Reader;
+use super::{Reader, limited};
 use crate::harness::disk::copy_store;
 use crate::transactions::fixtures::{each, key, put};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
@@ -10,6 +10,7 @@ use scatter_core::history::Mark;
 use scatter_core::scan::Scan;
 use scatter_core::store::map::MapStore;
 use scatter_core::types::Version;
+use scatter_core::watch::{Cursor, EventKind, Start, WatchLimits};
 use scatter_protocol::range::{CheckStep, RangeWaits, Verdict};
 
 const SECOND_MICROS: u64 = 1_000_000;
@@ -184,6 +185,69 @@ fn cursor_of_a_lost_write_resets_although_a_merged_group_has_its_revision() {
     ring.merge(SECOND);
     reader.resume(&mut ring);
     assert_eq!(reader.read(&mut ring), ["reset", "old", "live"]);
+}
+
+#[test]
+fn cursor_of_a_lost_write_resets_although_a_merged_group_has_a_watched_change_at_its_revision() {
+    let mut ring = Ring::new(&[5]);
+    write(&mut ring, 9, "old");
+    let snapshot = copy_store(&ring.store);
+    write(&mut ring, 9, "lost");
+    let lost = ring.state(SECOND).revision;
+    ring.store = snapshot;
+    ring.restart();
+    ring.run(each(&[1], put("other"))).unwrap();
+    assert_eq!(ring.state(FIRST).revision, lost);
+    elect(&mut ring);
+    ring.merge(SECOND);
+    let mut reader = Reader::new(&mut ring, Scan::all(), Start::After(Cursor::uniform(lost)));
+    assert_eq!(reader.read(&mut ring), ["reset", "other old", "live"]);
+}
+
+#[test]
+fn watch_resumes_after_each_change_inside_the_gaps_of_merged_groups() {
+    for (reply_bytes, kept_changes) in [(1, 0), (900, 1)] {
+        let mut ring = limited(&[5, 10], WatchLimits { reply_bytes, ..WatchLimits::default() });
+        let mut reader = Reader::live(&mut ring, Scan::all());
+        elect(&mut ring);
+        for index in [1, 1, 7, 7, 12, 12].repeat(2) {
+            write(&mut ring, index, "new");
+        }
+        for index in [1, 7, 12] {
+            write(&mut ring, index, "new");
+            elect(&mut ring);
+        }
+        while let [group, _, ..] = ring.groups()[..] {
+            ring.merge(group);
+        }
+        reader.resume(&mut ring);
+        for _ in 0..100 {
+            let known = reader.events.len();
+            reader.step(&mut ring).unwrap();
+            if reader.events.get(known).is_some_and(|event| event.kind == EventKind::Changes) {
+                reader.events.truncate(known + 1);
+                reader.truncate(kept_changes);
+                reader.resume(&mut ring);
+            }
+        }
+        assert!(reader.events.iter().all(|event| event.kind != EventKind::Reset));
+        assert_eq!(reader.events.iter().map(|event| event.changes.len()).sum::<usize>(), 15);
+    }
+}
+
+#[test]
+fn divided_event_keeps_the_cursor_of_another_group_out_of_its_gap() {
+    let mut ring = Ring::new(&[5]);
+    let mut reader = Reader::live(&mut ring, Scan::all());
+    write(&mut ring, 9, "a");
+    write(&mut ring, 9, "b");
+    elect(&mut ring);
+    let mut resumed = Reader::new(&mut ring, Scan::all(), Start::After((*reader.events[0].cursor).clone()));
+    assert_eq!(resumed.read(&mut ring), ["a b", "live"]);
+    reader.events.push(resumed.events.remove(0));
+    reader.truncate(1);
+    reader.resume(&mut ring);
+    assert_eq!(reader.read(&mut ring), ["b", "live"]);
 }
 
 #[test]
