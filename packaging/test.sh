@@ -2,7 +2,7 @@
 # Tests the Debian package on three machines (systemd-nspawn containers) in an isolated network. The machines install
 # the package, form a cluster and are upgraded in turn, with a read after each upgrade. Two machines then run several
 # nodes. One machine takes backups and removes the package. The first machine generates the certificates and tokens for
-# all three. The last step upgrades the last release's package, installed without security.
+# all three. The last steps upgrade the last release's package, installed with and without security.
 #
 #   packaging/test.sh            builds the release package first
 #   packaging/test.sh --debug    uses the debug build
@@ -249,7 +249,51 @@ check_secured() {
     if on 1 runuser -u scatter -- test -r /etc/scatter/authority/authority.key; then
         fail "the programs can read the CA key"
     fi
+    cannot_act_as_node 1 gateway
+    cannot_act_as_node 1 admin
     on 2 test ! -e /etc/scatter/authority || fail "a machine with provided credentials generated its own CA"
+}
+
+# can_read MACHINE UNIT FILE: tests with the user and the groups of the unit's process.
+can_read() {
+    local ids
+    mapfile -t ids < <(on "$1" cat "/proc/$(pid_of "$1" "$2")/status" \
+        | sed -n -E -e 's/^[UG]id:\s+([0-9]+).*/\1/p' -e '/^Groups:/ { s/^Groups:\s+| $//g; s/ /,/gp }')
+    on "$1" setpriv --reuid "${ids[0]}" --regid "${ids[1]}" --groups "${ids[2]:-${ids[1]}}" test -r "$3"
+}
+
+# cannot_act_as_node MACHINE PROGRAM
+cannot_act_as_node() {
+    local file
+    can_read "$1" "scatter-$2" "/etc/scatter/security/$2.key" || fail "scatter-$2 cannot read its own key"
+    for file in /etc/scatter/security/node.key /var/lib/scatter; do
+        if can_read "$1" "scatter-$2" $file; then fail "scatter-$2 can read $file"; fi
+    done
+}
+
+# Upgrades machine 3 from the last release. Its admin server has a file that only the user scatter can read.
+upgrade_separates_users() {
+    local unit key=/etc/scatter/own.key
+    access=()
+    install_on 3 released
+    on 3 install -o scatter -m 600 /etc/scatter/security/admin.key $key
+    on 3 sed -i "s|/etc/scatter/security/admin.key|$key|" /etc/scatter/admin.env
+    founders='["127.0.0.3:7000"]' configure 3
+    for unit in gateway:8080 admin:8081; do
+        printf '%s\n' 'cluster.seeds = ["127.0.0.3:7000"]' "http.listen = \"127.0.0.3:${unit#*:}\"" \
+            | on 3 sh -c "cat >/etc/scatter/${unit%:*}.toml"
+    done
+    on 3 systemctl enable --quiet --now scatter-{node,gateway,admin}
+    install_on 3 after
+    for unit in scatter-{node,gateway,admin}; do
+        on 3 cmp "/usr/bin/$unit" "/proc/$(pid_of 3 "$unit")/exe" || fail "$unit does not run after the upgrade"
+    done
+    cannot_act_as_node 3 gateway
+    if can_read 3 scatter-gateway /etc/scatter/security/admin.key; then fail "the gateway can read the admin key"; fi
+    grep -q 'scatter-admin can still read' "$work/install" || fail "the upgrade did not report the shared user"
+    on 3 runuser -u scatter -- test -r /etc/scatter/security/gateway.key || fail "a downgrade would stop the gateway"
+    on 3 apt-get purge -q -y scatter >/dev/null 2>&1
+    on 3 test ! -e /etc/systemd/system/scatter-admin.service.d || fail "purging leaves a drop-in behind"
 }
 
 # Upgrades machine 3 from the last release, as a one-node cluster without security.
@@ -602,6 +646,8 @@ say "one unit started the continuous backup"
 remove_and_purge
 backups_outlive_the_package
 say "removed and purged the package on machine 3; the cluster still serves"
+upgrade_separates_users
+say "an upgrade gave the gateway its own user, and kept an admin server running that needs the node's"
 upgrade_keeps_security_off
 say "an upgrade from $(dpkg-deb --field "$work/released.deb" Version) kept the key and left security off"
 stopped_nodes_start_together

@@ -161,7 +161,7 @@ link_drop_ins() {
 prepare_node() {
     local path=${directory[$1]} drop_ins
     drop_ins=$units/$(unit "$1").d
-    install -d -o scatter -g scatter -m 0750 "$path"
+    install -d -o scatter -g scatter -m 0700 "$path"
     mkdir -p "$drop_ins"
     printf '%s\n' "# Written by scatter-nodes." "[Unit]" "RequiresMountsFor=$path" "[Service]" "ReadWritePaths=$path" \
         >"$drop_ins/data.conf"
