@@ -58,11 +58,10 @@ x-memory: &memory
 x-gateway: &gateway
   <<: *program
   image: scatter-gateway:${SCATTER_VERSION:?see docker/.env}
-  environment: *seeds
   healthcheck:
     <<: *healthy
     test: ["CMD", "scatter-gateway", "--check", "ready"]
-  volumes: ["gateway-files:/etc/scatter:ro"]
+  volumes: ["gateway-files:/etc/scatter:ro", "gateway-audit:/var/log/scatter"]
 
 services:
   # Runs before the other services, and is the only one with the CA key. It inspects the nodes' volumes to distinguish a
@@ -86,6 +85,9 @@ services:
       - admin-files:/files/admin
       - ctl-files:/files/ctl
       - prometheus-files:/files/prometheus
+      - node-audit:/audit/node
+      - gateway-audit:/audit/gateway
+      - admin-audit:/audit/admin
       - node-1:/data/1:ro
       - node-2:/data/2:ro
       - node-3:/data/3:ro
@@ -101,7 +103,8 @@ services:
       <<: [*founder, *memory]
       SCATTER_NODE__ZONE: a
       SCATTER_PEER__ADVERTISE: node-1:7000
-    volumes: ["node-1:/var/lib/scatter", "node-files:/etc/scatter:ro"]
+      SCATTER_AUDIT_COPY: /var/log/scatter/node-1.log
+    volumes: ["node-1:/var/lib/scatter", "node-files:/etc/scatter:ro", "node-audit:/var/log/scatter"]
 
   node-2:
     <<: *node
@@ -110,7 +113,8 @@ services:
       <<: [*founder, *memory]
       SCATTER_NODE__ZONE: b
       SCATTER_PEER__ADVERTISE: node-2:7000
-    volumes: ["node-2:/var/lib/scatter", "node-files:/etc/scatter:ro"]
+      SCATTER_AUDIT_COPY: /var/log/scatter/node-2.log
+    volumes: ["node-2:/var/lib/scatter", "node-files:/etc/scatter:ro", "node-audit:/var/log/scatter"]
 
   node-3:
     <<: *node
@@ -119,7 +123,8 @@ services:
       <<: [*founder, *memory]
       SCATTER_NODE__ZONE: c
       SCATTER_PEER__ADVERTISE: node-3:7000
-    volumes: ["node-3:/var/lib/scatter", "node-files:/etc/scatter:ro"]
+      SCATTER_AUDIT_COPY: /var/log/scatter/node-3.log
+    volumes: ["node-3:/var/lib/scatter", "node-files:/etc/scatter:ro", "node-audit:/var/log/scatter"]
 
   node-4:
     <<: *node
@@ -128,7 +133,8 @@ services:
       <<: [*seeds, *memory]
       SCATTER_NODE__ZONE: a
       SCATTER_PEER__ADVERTISE: node-4:7000
-    volumes: ["node-4:/var/lib/scatter", "node-files:/etc/scatter:ro"]
+      SCATTER_AUDIT_COPY: /var/log/scatter/node-4.log
+    volumes: ["node-4:/var/lib/scatter", "node-files:/etc/scatter:ro", "node-audit:/var/log/scatter"]
 
   node-5:
     <<: *node
@@ -137,18 +143,25 @@ services:
       <<: [*seeds, *memory]
       SCATTER_NODE__ZONE: b
       SCATTER_PEER__ADVERTISE: node-5:7000
-    volumes: ["node-5:/var/lib/scatter", "node-files:/etc/scatter:ro"]
+      SCATTER_AUDIT_COPY: /var/log/scatter/node-5.log
+    volumes: ["node-5:/var/lib/scatter", "node-files:/etc/scatter:ro", "node-audit:/var/log/scatter"]
 
   gateway-1:
     <<: *gateway
     build:
       <<: *build
       target: gateway
+    environment:
+      <<: *seeds
+      SCATTER_AUDIT_COPY: /var/log/scatter/gateway-1.log
     ports: ["127.0.0.1:${GATEWAY_1_PORT:-8080}:8080"]
 
   gateway-2:
     <<: *gateway
     pull_policy: never
+    environment:
+      <<: *seeds
+      SCATTER_AUDIT_COPY: /var/log/scatter/gateway-2.log
     ports: ["127.0.0.1:${GATEWAY_2_PORT:-8082}:8080"]
 
   admin:
@@ -160,10 +173,11 @@ services:
     environment:
       <<: *seeds
       SCATTER_ADMIN__UI_URL: ":${GATEWAY_1_PORT:-8080}/ui/"
+      SCATTER_AUDIT_COPY: /var/log/scatter/admin.log
     healthcheck:
       <<: *healthy
       test: ["CMD", "scatter-admin", "--check", "ready"]
-    volumes: ["admin-files:/etc/scatter:ro"]
+    volumes: ["admin-files:/etc/scatter:ro", "admin-audit:/var/log/scatter"]
     ports: ["127.0.0.1:${ADMIN_PORT:-8081}:8081"]
 
   ctl:
@@ -234,6 +248,9 @@ volumes:
   admin-files:
   ctl-files:
   prometheus-files:
+  node-audit:
+  gateway-audit:
+  admin-audit:
   scratch:
   # Used with BACKUP_VOLUME=backups.
   backups:

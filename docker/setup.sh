@@ -4,6 +4,7 @@
 #
 #   scatter-setup                   creates missing files, and renews certificates with under four months left
 #   scatter-setup show FILE         prints a generated file: authority.pem, auth.toml, app.header, operator.token, ...
+#   scatter-setup audit             prints the audit records of all programs
 #   scatter-setup callers           replaces the auth file with standard input
 #   scatter-setup ctl ARGUMENT...   runs scatterctl as the operator
 #   SECURITY                        off, allow or require (default: unchanged, or require for a new cluster)
@@ -71,6 +72,7 @@ distribute_files() {
     esac
     make_files
     for program in $programs; do
+        chown $user:$user "/audit/$program"
         for file in authority.pem revoked.pem auth.toml "$program.key" "$program.pem"; do
             put $user "/files/$program/$file" <"$authority/$file"
         done
@@ -104,6 +106,7 @@ TOML
 case ${1:-} in
     "") distribute_files ;;
     show) cat "$authority/${2:?missing file name}" ;;
+    audit) find /audit -type f -exec cat {} + ;;
     callers)
         cat >$authority/auth.new.toml
         [ -s $authority/auth.new.toml ] || fail "standard input is empty"
@@ -121,5 +124,5 @@ case ${1:-} in
             || export SCATTER_AUTHORITY=/etc/scatter/authority.pem SCATTER_TOKEN_FILE=/etc/scatter/operator.token
         exec scatterctl "$@"
         ;;
-    *) fail "usage: scatter-setup [show FILE | callers | ctl ARGUMENT...]" ;;
+    *) fail "usage: scatter-setup [show FILE | audit | callers | ctl ARGUMENT...]" ;;
 esac

@@ -152,7 +152,10 @@ check_secured() {
     returns_status 400 http || fail "plain HTTP was accepted"
     returns_status 401 https || fail "a request without a token was not rejected"
     await "a read with a token succeeds" returns_status 200 https -H "@$scratch/app.header"
+    await "the audit files have the rejected request" has_audited_refusal
 }
+
+has_audited_refusal() { [[ $(setup audit 2>/dev/null) == *'"event":"refused"'* ]]; }
 
 # consul_returns BODY PORT PATH [CURL_ARGUMENT...]: succeeds if a request to a Consul port returns BODY.
 consul_returns() {

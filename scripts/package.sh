@@ -23,6 +23,7 @@ write_sample() {
 write_node_template() {
     sed -e 's/^Description=.*/& %i\nReloadPropagatedFrom=scatter-node.service/' \
         -e 's|^ExecStart=.*|ExecStart=/usr/lib/scatter/share-host %n\nSyslogIdentifier=scatter-node|' \
+        -e 's|/audit\.log$|/audit-%i.log|' \
         packaging/debian/scatter.scatter-node.service >"$extras/scatter-node@.service"
 }
 

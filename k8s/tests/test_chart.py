@@ -713,8 +713,8 @@ def test_programs_accept_their_settings(name: str, programs: Path) -> None:
             assert done.returncode == 0, done.stderr
             shown = tomllib.loads(done.stdout)
             for variable, value in variables.items():
-                # SCATTER_HOST_NAME is the fallback of `node.host`, and not a setting itself.
-                if variable.startswith("SCATTER_") and variable != "SCATTER_HOST_NAME":
+                # These variables are the fallbacks of `node.host` and `auth.audit_file`, and not settings.
+                if variable.startswith("SCATTER_") and variable not in ("SCATTER_HOST_NAME", "SCATTER_AUDIT_COPY"):
                     section, key = variable.removeprefix("SCATTER_").lower().split("__")
                     given = shown[section][key]
                     given = ",".join(given) if isinstance(given, list) else given

@@ -79,7 +79,7 @@ def test_manifests_are_secure_and_contain_no_secret(overlay: str) -> None:
         settings = environment(pod["containers"][0], {})
         modes = [settings[f"SCATTER_{name}"] for name in ("TLS__PEERS", "TLS__HTTP", "AUTH__MODE")]
         assert modes == ["require", "require", "on"]
-        (volume,) = pod["volumes"]
+        (volume,) = (volume for volume in pod["volumes"] if "emptyDir" not in volume)
         assert {source["secret"]["name"] for source in volume["projected"]["sources"] if "secret" in source} <= issued
 
 

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 import tomllib
 
-from chart import UNPROTECTED, RenderError, Values, merge_values, objects, objects_after
+from chart import SETS, UNPROTECTED, RenderError, Values, merge_values, objects, objects_after
 from test_callers import auth_file, secrets
+from test_chart import environment_of, only
 
 LINE = f"2030-01-01 sha256:{'a' * 64}"
 SEARCH = {"bytes": "10GiB", "keys": 10_000_000, "requestsPerSecond": 2000, "bytesPerSecond": 5_000_000, "audit": True}
@@ -116,3 +117,12 @@ def test_the_file_may_add_to_teams() -> None:
 def test_invalid_teams_are_refused(values: dict[str, object], part: str) -> None:
     with pytest.raises(RenderError, match=part):
         objects(Values(values))
+
+
+@pytest.mark.parametrize("name", ["default", "open", "other-settings"])
+def test_each_program_copies_its_audit_records_to_a_volume(name: str) -> None:
+    found = objects(SETS[name])
+    for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
+        (container,) = only(found, kind, component)["spec"]["template"]["spec"]["containers"]
+        writable = [Path(mount["mountPath"]) for mount in container["volumeMounts"] if not mount.get("readOnly")]
+        assert Path(environment_of(found, kind, component)["SCATTER_AUDIT_COPY"]).parent in writable

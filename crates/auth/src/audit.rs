@@ -1,5 +1,5 @@
-//! The audit log: JSON lines written to a file or to the program's log. Writing never blocks. Lines that do not fit in
-//! the queue are dropped and counted, and a team that fills the queue loses only its own.
+//! The audit log: JSON lines written to a file, to the program's log, or to both. Writing never blocks. Lines that do
+//! not fit in a queue are dropped and counted, and a team that fills a queue loses only its own.
 
 mod crowding;
 mod files;
@@ -21,6 +21,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, OnceLock};
+
+/// The environment variable that names a file for a copy of the lines in the program's log. Whoever keeps that log
+/// rotates it regardless of teams. Unlike a setting, this variable yields to an `auth.audit_file` from any source.
+const COPY_VARIABLE: &str = "SCATTER_AUDIT_COPY";
 
 /// The capacity of the queue to the file.
 const MAX_QUEUED_BYTES: usize = 32 << 20;
@@ -61,10 +65,13 @@ struct Repeats {
 /// The audit log of a program.
 #[derive(Default)]
 pub struct Audit {
-    /// The queue to the file writer thread, or `None` if lines go to the program's log.
+    /// The queue to the file writer thread, if there is a file.
     lines: Option<Sender<String>>,
+    /// True if the file replaces the program's log.
+    skips_log: bool,
     queued_bytes: Arc<AtomicUsize>,
-    crowding: Mutex<Crowding>,
+    file_crowding: Mutex<Crowding>,
+    log_crowding: Mutex<Crowding>,
     losses: Arc<Losses>,
     /// The rejections since the last call of `log_summary`.
     repeats: Mutex<HashMap<RejectionKey, Repeats>>,
@@ -80,16 +87,32 @@ impl Audit {
     }
 
     pub(crate) fn open(path: &Path) -> Result<Self, FileError> {
+        Self::with_files(path, Path::new(&std::env::var_os(COPY_VARIABLE).unwrap_or_default()))
+    }
+
+    fn with_files(configured: &Path, copy: &Path) -> Result<Self, FileError> {
+        let skips_log = !configured.as_os_str().is_empty();
+        let path = if skips_log { configured } else { copy };
         if path.as_os_str().is_empty() {
             return Ok(Self::default());
         }
         let error = |error| FileError::new(Some("auth.audit_file"), path, format!("it cannot be written: {error}"));
+        // A copy that cannot be written must not stop the program. Its lines are reported as lost.
+        if skips_log {
+            files::open_to_append(path).map_err(error)?;
+        }
         let (lines, waiting) = std::sync::mpsc::channel();
-        let audit = Self { lines: Some(lines), ..Self::default() };
-        let (files, queued) = (Files::open(path, audit.losses.clone()).map_err(error)?, audit.queued_bytes.clone());
+        let audit = Self { lines: Some(lines), skips_log, ..Self::default() };
+        let (files, queued) = (Files::new(path, audit.losses.clone()), audit.queued_bytes.clone());
         let writer = move || run_writer(files, &waiting, &queued);
         std::thread::Builder::new().name("audit".to_owned()).spawn(writer).map_err(error)?;
         Ok(audit)
+    }
+
+    /// Returns true if lines go to a file.
+    #[must_use]
+    pub const fn has_file(&self) -> bool {
+        self.lines.is_some()
     }
 
     /// Writes an audit line with the time, `event` and the members of the JSON object `fields`. The fields must not
@@ -98,11 +121,17 @@ impl Audit {
         fields["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
         fields["event"] = event.into();
         let (line, team) = (escape_controls(&fields.to_string(), &[]), fields["team"].as_str().unwrap_or_default());
-        if !self.has_room(team, line.len() + 1) {
-            return self.losses.count_dropped(1, format_args!("the queue has no room for the team `{team}`"));
+        let bytes = line.len() + 1;
+        let log_backlog = || LOG_BACKLOG.get().map_or((0, MAX_QUEUED_BYTES), |backlog| backlog());
+        if !self.skips_log && self.claim_room(&self.log_crowding, team, bytes, log_backlog()) {
+            tracing::info!(target: Audit::TARGET, "{line}");
         }
-        let Some(lines) = &self.lines else { return tracing::info!(target: Audit::TARGET, "{line}") };
-        self.queued_bytes.fetch_add(line.len() + 1, Ordering::Relaxed);
+        let Some(lines) = &self.lines else { return };
+        let file_backlog = (self.queued_bytes.load(Ordering::Relaxed), MAX_QUEUED_BYTES);
+        if !self.claim_room(&self.file_crowding, team, bytes, file_backlog) {
+            return;
+        }
+        self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         if lines.send(format!("{line}\n")).is_err() {
             self.losses.count_dropped(1, format_args!("the writer has stopped"));
         }
@@ -114,12 +143,13 @@ impl Audit {
         self.record(event, fields);
     }
 
-    fn has_room(&self, team: &str, bytes: usize) -> bool {
-        let (used, capacity) = match LOG_BACKLOG.get() {
-            Some(backlog) if self.lines.is_none() => backlog(),
-            _ => (self.queued_bytes.load(Ordering::Relaxed), MAX_QUEUED_BYTES),
-        };
-        self.crowding.lock().admit(team, bytes, used, capacity)
+    /// Returns true if a queue with these used and total bytes takes a line. Otherwise the line counts as dropped.
+    fn claim_room(&self, queue: &Mutex<Crowding>, team: &str, bytes: usize, (used, total): (usize, usize)) -> bool {
+        let has_room = queue.lock().admit(team, bytes, used, total);
+        if !has_room {
+            self.losses.count_dropped(1, format_args!("the queue has no room for the team `{team}`"));
+        }
+        has_room
     }
 
     /// Returns the lines that were dropped or rotated away since the program started.
@@ -180,10 +210,19 @@ fn run_writer(mut files: Files, waiting: &Receiver<String>, queued_bytes: &Atomi
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::{Duration, Instant};
 
     fn stalled() -> (Audit, Receiver<String>) {
         let (lines, waiting) = std::sync::mpsc::channel();
         (Audit { lines: Some(lines), ..Audit::default() }, waiting)
+    }
+
+    fn wait_until(is_done: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !is_done() {
+            assert!(Instant::now() < deadline, "the writer did not take the line");
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     const fn of(team: &str) -> Source<'_> {
@@ -200,6 +239,26 @@ mod tests {
         let lines = waiting.try_iter().map(|line| serde_json::from_str::<Value>(&line).expect("JSON"));
         let listed = Value::from_iter(lines.map(|it| json!([it["team"], it["text"], it["count"]])));
         assert_eq!(listed, json!([["x", "no", null], ["y", "no", null], ["x", null, 2]]));
+    }
+
+    #[test]
+    fn a_copy_gets_the_lines_of_the_log_unless_a_file_is_configured() {
+        let directory = tempfile::tempdir().unwrap();
+        let [configured, copy] = ["configured", "copy"].map(|name| directory.path().join(name));
+        assert!(Audit::with_files(&configured, &copy).unwrap().skips_log && configured.exists());
+        let audit = Audit::with_files(Path::new(""), &copy).unwrap();
+        audit.record_of(of("quiet"), "write", json!({}));
+        wait_until(|| std::fs::read_to_string(&copy).is_ok_and(|text| text.contains("quiet")));
+        assert!(!audit.skips_log);
+    }
+
+    #[test]
+    fn a_copy_that_cannot_be_written_loses_lines_but_is_no_error() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(Audit::with_files(directory.path(), Path::new("")).is_err());
+        let audit = Audit::with_files(Path::new(""), directory.path()).unwrap();
+        audit.record("files_taken", json!({}));
+        wait_until(|| audit.losses().dropped == 1);
     }
 
     #[test]

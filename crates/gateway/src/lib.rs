@@ -48,7 +48,7 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
         process.shutdown.clone(),
     )
     .with_routes(page::routes(&settings.ui));
-    if guard.auth().file().is_some() || !settings.auth.audit_file.as_os_str().is_empty() {
+    if guard.auth().file().is_some() || guard.auth().audit().has_file() {
         let reports = report::keep_reporting(client.clone(), guard.clone(), settings.http.listen.clone());
         let shutdown = process.shutdown.clone();
         tokio::spawn(async move {

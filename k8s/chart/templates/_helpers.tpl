@@ -51,7 +51,10 @@ annotations:
 {{- /* The network policies would block the tunnels and probes of Istio's ambient mode. */ -}}
 {{- $mesh := ternary (dict "istio.io/dataplane-mode" "none") (dict) (index . 0).Values.networkPolicy.enabled -}}
 labels: {{ merge (fromYaml (include "scatter.selector" .)) $values.podLabels $mesh | toYaml | nindent 2 }}
-{{- with $values.podAnnotations }}
+{{- /* The cluster autoscaler would otherwise keep the host of a pod with an `emptyDir`. */}}
+{{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "audit-copy" }}
+{{- if not (has (index . 1) (list "gateway" "admin")) }}{{ $evictable = dict }}{{ end }}
+{{- with merge (dict) ($values.podAnnotations | default dict) $evictable }}
 annotations:
   {{- toYaml . | nindent 2 }}
 {{- end }}

@@ -168,25 +168,24 @@ place, and replaces a certificate and its key together. Only the pod's group can
 {{- $security := (index . 0).Values.security -}}
 {{- $own := printf "%s-security" (include "scatter.name" (index . 0)) -}}
 {{- if $security.wanted.isOn -}}
-volumes:
-  - name: security
-    projected:
-      defaultMode: 288
-      sources:
-        - secret:
-            name: {{ include "scatter.certificate.secret" . }}
-            items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
-        - {{ include "scatter.security.root" $security.wanted }}
-        - configMap: {name: {{ $own }}, items: [{key: revoked.pem, path: revoked.pem}]}
-        - configMap: {name: {{ $security.callers.configMap | default $own }}, items: [{key: auth.toml, path: auth.toml}]}
-  {{- if $security.callers.kubernetes.enabled }}
-  - name: account
-    projected:
-      defaultMode: 288
-      sources:
-        - serviceAccountToken: {path: token, expirationSeconds: 3600}
-        - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
-  {{- end }}
+- name: security
+  projected:
+    defaultMode: 288
+    sources:
+      - secret:
+          name: {{ include "scatter.certificate.secret" . }}
+          items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+      - {{ include "scatter.security.root" $security.wanted }}
+      - configMap: {name: {{ $own }}, items: [{key: revoked.pem, path: revoked.pem}]}
+      - configMap: {name: {{ $security.callers.configMap | default $own }}, items: [{key: auth.toml, path: auth.toml}]}
+{{- if $security.callers.kubernetes.enabled }}
+- name: account
+  projected:
+    defaultMode: 288
+    sources:
+      - serviceAccountToken: {path: token, expirationSeconds: 3600}
+      - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+{{- end }}
 {{- end -}}
 {{- end -}}
 

@@ -16,18 +16,21 @@ spec:
     spec:
       {{- include "scatter.podSpec" (list . "admin") | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "scatter.grace" $settings }}
-      {{- include "scatter.security.volumes" (list . "admin") | nindent 6 }}
+      volumes:
+        {{- include "scatter.security.volumes" (list . "admin") | nindent 8 }}
+        - {name: audit-copy, emptyDir: {}}
       containers:
         - name: admin
           {{- include "scatter.container" (list . "admin") | nindent 10 }}
           env:
             {{- include "scatter.environment" $settings | nindent 12 }}
+            - {name: SCATTER_AUDIT_COPY, value: /var/log/scatter-audit/audit.log}
           ports:
             - {name: http, containerPort: {{ include "scatter.port" $settings.http.listen }}}
           {{- include "scatter.probes" . | nindent 10 }}
-          {{- with include "scatter.security.mounts" . }}
-          volumeMounts: {{ nindent 12 . }}
-          {{- end }}
+          volumeMounts:
+            {{- include "scatter.security.mounts" . | nindent 12 }}
+            - {name: audit-copy, mountPath: /var/log/scatter-audit}
 {{- end }}
 {{- end }}
 

@@ -26,21 +26,24 @@ spec:
       {{- include "scatter.podSpec" (list . "gateway") | nindent 6 }}
       {{- include "scatter.spread" (list . "gateway" "ScheduleAnyway") | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "scatter.grace" $settings }}
-      {{- include "scatter.security.volumes" (list . "gateway") | nindent 6 }}
+      volumes:
+        {{- include "scatter.security.volumes" (list . "gateway") | nindent 8 }}
+        - {name: audit-copy, emptyDir: {}}
       containers:
         - name: gateway
           {{- include "scatter.container" (list . "gateway") | nindent 10 }}
           env:
             {{- include "scatter.environment" $settings | nindent 12 }}
+            - {name: SCATTER_AUDIT_COPY, value: /var/log/scatter-audit/audit.log}
           ports:
             - {name: http, containerPort: {{ include "scatter.port" $settings.http.listen }}}
             {{- with include "scatter.consul.port" (list . "gateway") }}
             - {name: consul, containerPort: {{ . }}}
             {{- end }}
           {{- include "scatter.probes" . | nindent 10 }}
-          {{- with include "scatter.security.mounts" . }}
-          volumeMounts: {{ nindent 12 . }}
-          {{- end }}
+          volumeMounts:
+            {{- include "scatter.security.mounts" . | nindent 12 }}
+            - {name: audit-copy, mountPath: /var/log/scatter-audit}
 {{- end }}
 {{- end }}
 

@@ -49,12 +49,15 @@ spec:
       {{- include "scatter.podSpec" (list . "node") | nindent 6 }}
       {{- include "scatter.spread" (list . "node" (ternary "DoNotSchedule" "ScheduleAnyway" .Values.node.spreadHosts) .Values.node.minHosts) | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "scatter.grace" $settings }}
-      {{- include "scatter.security.volumes" (list . "node") | nindent 6 }}
+      {{- with include "scatter.security.volumes" (list . "node") }}
+      volumes: {{ nindent 8 . }}
+      {{- end }}
       containers:
         - name: node
           {{- include "scatter.container" (list . "node") | nindent 10 }}
           env:
             {{- include "scatter.environment" $settings | nindent 12 }}
+            - {name: SCATTER_AUDIT_COPY, value: {{ dir $settings.node.data_dir }}/audit.log}
             # The default of `node.host`. Release 0.2.0 ignores this variable, but would reject SCATTER_NODE__HOST.
             - name: SCATTER_HOST_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}

@@ -64,6 +64,8 @@ spec:
       app.kubernetes.io/name: scatter
   template:
     metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: audit-copy
       labels:
         app.kubernetes.io/component: admin
         app.kubernetes.io/instance: scatter
@@ -103,6 +105,8 @@ spec:
               value: require
             - name: SCATTER_TLS__REVOKED
               value: /etc/scatter/security/revoked.pem
+            - name: SCATTER_AUDIT_COPY
+              value: /var/log/scatter-audit/audit.log
           image: scatter-admin:0.5.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
@@ -147,6 +151,8 @@ spec:
             - mountPath: /etc/scatter/security
               name: security
               readOnly: true
+            - mountPath: /var/log/scatter-audit
+              name: audit-copy
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532
@@ -184,3 +190,5 @@ spec:
                     - key: auth.toml
                       path: auth.toml
                   name: scatter-callers
+        - emptyDir: {}
+          name: audit-copy

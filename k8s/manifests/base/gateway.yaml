@@ -81,6 +81,8 @@ spec:
       maxUnavailable: 0
   template:
     metadata:
+      annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: audit-copy
       labels:
         app.kubernetes.io/component: gateway
         app.kubernetes.io/instance: scatter
@@ -120,6 +122,8 @@ spec:
               value: require
             - name: SCATTER_TLS__REVOKED
               value: /etc/scatter/security/revoked.pem
+            - name: SCATTER_AUDIT_COPY
+              value: /var/log/scatter-audit/audit.log
           image: scatter-gateway:0.5.0
           imagePullPolicy: IfNotPresent
           livenessProbe:
@@ -164,6 +168,8 @@ spec:
             - mountPath: /etc/scatter/security
               name: security
               readOnly: true
+            - mountPath: /var/log/scatter-audit
+              name: audit-copy
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532
@@ -220,3 +226,5 @@ spec:
                     - key: auth.toml
                       path: auth.toml
                   name: scatter-callers
+        - emptyDir: {}
+          name: audit-copy

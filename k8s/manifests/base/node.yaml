@@ -140,6 +140,8 @@ spec:
               value: require
             - name: SCATTER_TLS__REVOKED
               value: /etc/scatter/security/revoked.pem
+            - name: SCATTER_AUDIT_COPY
+              value: /var/lib/scatter/audit.log
             - name: SCATTER_HOST_NAME
               valueFrom:
                 fieldRef:

@@ -34,9 +34,8 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn open(path: &Path, losses: Arc<Losses>) -> io::Result<Self> {
-        open_to_append(path)?;
-        Ok(Self { path: path.to_owned(), rotation_bytes: ROTATION_BYTES, failed_at: None, losses })
+    pub(super) fn new(path: &Path, losses: Arc<Losses>) -> Self {
+        Self { path: path.to_owned(), rotation_bytes: ROTATION_BYTES, failed_at: None, losses }
     }
 
     /// Appends whole lines. Opens the file each time, so that other tools can move or delete it.
@@ -155,7 +154,7 @@ fn for_each_line(file: &Path, mut visit: impl FnMut(&str, &[u8]) -> io::Result<(
     Ok(())
 }
 
-fn open_to_append(path: &Path) -> io::Result<File> {
+pub(super) fn open_to_append(path: &Path) -> io::Result<File> {
     File::options().create(true).append(true).open(path)
 }
 
@@ -178,7 +177,7 @@ mod tests {
 
     /// Writes one line of a quiet team and 1,000 of a busy one to `path`, and checks the files in `directory`.
     fn check_flood(path: &Path, directory: &Path) {
-        let mut files = Files { rotation_bytes: LIMIT, ..Files::open(path, Arc::default()).unwrap() };
+        let mut files = Files { rotation_bytes: LIMIT, ..Files::new(path, Arc::default()) };
         let read_all = || -> String {
             let entries = fs::read_dir(directory).unwrap();
             entries.filter_map(|entry| fs::read_to_string(entry.unwrap().path()).ok()).collect()
@@ -219,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_failed_write_is_counted_with_its_cause() {
-        let mut files = Files::open(Path::new("/dev/full"), Arc::default()).unwrap();
+        let mut files = Files::new(Path::new("/dev/full"), Arc::default());
         files.write("one\ntwo\n");
         let losses = files.losses.read();
         assert!(losses.dropped == 2 && losses.cause.starts_with("cannot write /dev/full"), "{losses:?}");

@@ -256,7 +256,7 @@ const ALL: &[(&str, &str, &str, &str)] = &[
     (
         "audit_rotated",
         "The audit files are full, so the busiest teams keep only their newest records.",
-        "To keep all records, collect `auth.audit_file` with a log shipper. See the teams' rates:",
+        "To keep all records, collect the audit file with a log shipper. See the teams' rates:",
         "scatterctl usage --all",
     ),
     (
