@@ -12,7 +12,7 @@ use scatter_core::group::{Configuration, Expiry, Limits, Lookup, Member, Role, S
 use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::store::map::MapStore;
-use scatter_core::store::{Store, StoreError};
+use scatter_core::store::{Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 use std::time::Duration;
@@ -142,6 +142,25 @@ fn only_readable_keys_expire() {
     let due = machine.expired_at(LogTime(1 << 40), 10).unwrap();
     let is_readable = |it: &Expiry| matches!(it, Expiry::Key { key: due, .. } if *due != key("lost"));
     assert!(due.len() == 3 && due.iter().all(is_readable), "{due:?}");
+}
+
+#[test]
+fn a_damaged_expiry_queue_does_not_stop_the_others() {
+    let (store, mut applier) = intact(&[Role::Voter]);
+    let condition = Condition::Always;
+    let put = Operation::Put { key: key("long"), value: "".into(), ttl_ms: Some(3_600_000), condition };
+    apply(&mut applier, &[command(put)], false);
+    let record = Lookup::of_key(applier.tablets(GROUP).unwrap(), &key("a"), false).unwrap().key;
+    let mut indexed = Vec::new();
+    let mut note = |at: &[u8], _: &[u8]| {
+        indexed.extend((at.ends_with(b"d/a") && at != record).then(|| at.to_vec()));
+        Visit::Continue
+    };
+    store.scan(&[], &[0xff; 32], &mut note).unwrap();
+    let [at] = &indexed[..] else { panic!("{indexed:?}") };
+    store.lose((at.clone(), [at, &[0][..]].concat()));
+    let due = StateMachine::open(store, GROUP).unwrap().unwrap().expired_at(LogTime(1 << 40), 10).unwrap();
+    assert!(due.iter().any(|it| matches!(it, Expiry::Key { key: due, .. } if *due == key("long"))), "{due:?}");
 }
 
 #[test]

@@ -50,6 +50,10 @@ const RECOVERY_CLOCK_MARGIN_MICROS: u64 = 60_000_000;
 /// wrong clock or an older feature level. A larger number would let frequent elections extend the lead.
 const MARK_SKIPPED_VERSIONS: u64 = 1 << 24;
 
+/// The distance up to which a revision may trail its ceiling after an entry: ten minutes of the clock. An election must
+/// not skip further than the hour that restores and the stamps of clients allow for.
+const MAX_CEILING_DISTANCE: u64 = 600_000_000;
+
 /// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
 pub(super) struct Scratch {
@@ -155,6 +159,7 @@ impl<S: Store> ApplyContext<'_, S> {
         if self.exceeds_ceiling(self.state.revision) {
             self.skip_to(self.state.revision);
         }
+        self.follow_ceiling();
         self.state.applied = slot;
         self.update_fingerprint(entry, &outcomes);
         Ok(outcomes)
@@ -285,6 +290,15 @@ impl<S: Store> ApplyContext<'_, S> {
         let GroupState { revision, history, range, .. } = &mut *self.state;
         history.gaps.add(range, std::mem::replace(revision, until), until);
         history.gaps.lift_ceiling(until, clock);
+    }
+
+    /// Raises a revision that has fallen far below its ceiling. This needs no gap, because each mark skips further.
+    fn follow_ceiling(&mut self) {
+        let ceiling = self.state.history.gaps.ceiling_at(self.clock);
+        if ceiling.0 > self.state.revision.max(self.clock).0 + MAX_CEILING_DISTANCE {
+            self.save_state();
+            self.state.revision = ceiling;
+        }
     }
 
     /// Returns true if the group keeps a ceiling, and `revision` would lift it.

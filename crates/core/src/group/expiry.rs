@@ -170,15 +170,9 @@ impl<S: Store> StateMachine<S> {
         let mut oldest = first_session.filter(|deadline| *deadline <= log_time);
         let sessions = self.transactions().sessions().deadlines().take_while(|(deadline, _)| *deadline <= log_time);
         let mut due: Vec<Expiry> = sessions.take(limit).map(|(_, id)| Expiry::Session { id }).collect();
-        match self.expired_in_indexes(log_time, limit - due.len()) {
-            // No rebuild will restore the index, and sessions must still expire.
-            Err(StoreError::Damaged) if self.is_sole_voter() => self.set_next_expiry(None),
-            Err(error) => return Err(error),
-            Ok((indexed, oldest_indexed)) => {
-                oldest = oldest.into_iter().chain(oldest_indexed).min();
-                due.extend(indexed);
-            }
-        }
+        let (indexed, oldest_indexed) = self.expired_in_indexes(log_time, limit - due.len())?;
+        oldest = oldest.into_iter().chain(oldest_indexed).min();
+        due.extend(indexed);
         match self.is_surplus_due(log_time) {
             Err(StoreError::Damaged) if self.is_sole_voter() => {}
             is_due => due.extend((is_due? && due.len() < limit).then_some(Expiry::Surplus)),
@@ -259,7 +253,11 @@ impl<S: Store> StateMachine<S> {
         let mut scan = DeadlineScan::default();
         let mut skipped = std::mem::take(&mut self.skipped);
         for location in self.tablets().locations() {
-            self.scan_index(queue, location, until, limit, &mut scan, &mut skipped)?;
+            match self.scan_index(queue, location, until, limit, &mut scan, &mut skipped) {
+                // No rebuild will restore the index, and everything else must still expire.
+                Err(StoreError::Damaged) if self.is_sole_voter() => {}
+                result => result?,
+            }
         }
         self.skipped = skipped;
         if let Some(held) = scan.held_deadline {

@@ -10,7 +10,7 @@
 //! The ledger covers everything that the node's state and messages depend on. Each connection therefore sends its
 //! changes before any other message, and the log stores them no later than the effects of those messages.
 
-use super::Node;
+use super::{Conflict, Node};
 use crate::durable::Write;
 use crate::effects::{ApplierTask, Apply, Effects, Outgoing};
 use crate::entry::EntryKind;
@@ -19,7 +19,6 @@ use crate::lineage::{Hold, Ledger, LedgerChanges, VoteRecord};
 use crate::message::PeerMessage;
 use crate::network::Channel;
 use crate::planted::{self, Bug, OrBug};
-use crate::replica::Replica;
 use crate::time::Now;
 use crate::types::{NodeId, WriteId};
 use std::collections::{BTreeSet, VecDeque};
@@ -186,6 +185,8 @@ impl Node {
 
     /// Stops this node or the peer, if that is due. The new history continues, unless the old one serves too.
     fn settle_conflict(&mut self, from: NodeId, changes: &LedgerChanges, effects: &mut Effects) {
+        let address = self.lineage().sighting(from).map_or_default(|it| it.address.clone());
+        self.witness.note_conflict(Conflict { node: from, address, hold: None }, self.now.instant);
         let overruled = self.votes.denying(&changes.records).find(|node| changes.overruled == Some(*node));
         if let Some(node) = overruled {
             return self.hold(Hold::Overruled { node }, effects);
@@ -208,25 +209,20 @@ impl Node {
         if self.shares_group(peer) {
             self.votes.deniers.insert(peer);
         }
-        let lacks_majority = |(_, group): (_, &Configuration)| {
+        let lacks_majority = |group: &Configuration| {
             group.voters().filter(|voter| !self.votes.deniers.contains(&voter.node)).count() < group.majority()
         };
-        if self.replicated_groups().all(lacks_majority).or_bug(Bug::StartingWitnessHeld, || true) {
+        let is_blocked = self.shares_group(peer)
+            && self.memberships().filter_map(|replica| replica.state.configuration.as_ref()).all(lacks_majority);
+        if is_blocked.or_bug(Bug::StartingWitnessHeld, || true) {
             self.hold(Hold::LateWitness { node }, effects);
         }
     }
 
-    /// Returns true if a replicated group has had a quorum within the last election timeout.
+    /// Returns true if a local group has had a quorum within the last election timeout.
     fn is_serving(&self) -> bool {
         let timeout = self.network.round_trips.longest_timeout(self.config.election_max);
-        let mut fresh = self.replicated_groups().filter_map(|(replica, _)| replica.state.read_gate.fresh());
-        fresh.any(|at| self.now.instant.since(at) < timeout)
-    }
-
-    /// Returns the local groups that need another node for a majority.
-    fn replicated_groups(&self) -> impl Iterator<Item = (&Replica, &Configuration)> {
-        let groups = self.memberships().filter_map(|replica| Some((replica, replica.state.configuration.as_ref()?)));
-        groups.filter(|(_, group)| group.majority() > 1)
+        self.memberships().filter_map(|it| it.state.read_gate.fresh()).any(|at| self.now.instant.since(at) < timeout)
     }
 
     /// Holds this node if `witness` knows a structural vote that the node has lost. Returns true if so.

@@ -1,9 +1,9 @@
 //! The order in which the ledger reaches the disk and the peers.
 
 use super::{cut, lose, standings, started, write};
-use crate::harness::Cluster;
+use crate::harness::{Cluster, id};
 use bytes::Bytes;
-use scatter_core::lineage::Standing;
+use scatter_core::lineage::{Hold, Standing};
 use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::Position;
 
@@ -45,6 +45,30 @@ fn split_is_applied_only_once_its_votes_are_in_the_log() {
     cluster.hold_fsync(follower, false);
     cluster.run(10);
     assert_eq!(cluster.process(follower).applier.applied_slots().len(), 2);
+}
+
+#[test]
+fn witness_that_is_the_sole_voter_of_its_groups_stops_the_rolled_back_node() {
+    let mut cluster = lose(|cluster| {
+        split(cluster);
+        cluster.run(1_000);
+        for group in Vec::from_iter(cluster.statuses('A').iter().map(|it| it.replica.group)) {
+            for removed in ["C", "B"] {
+                cluster.change_in(cluster.leader_of(group).expect("a leader"), group, "", removed);
+                cluster.run(2_000);
+            }
+        }
+    });
+    cluster.run(3_000);
+    write(&mut cluster, "k", "later");
+    cut(&mut cluster, 'A', '*');
+    cluster.start('A');
+    cluster.run(3_000);
+    cluster.network.rules.clear();
+    cluster.run(3_000);
+    let standings = standings(&mut cluster, "ABC");
+    assert_eq!(standings[0], Standing::Active);
+    assert!(standings.contains(&Standing::Held { hold: Hold::Overruled { node: id('B') } }), "{standings:?}");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::watch::{
     is_before,
 };
 use bytes::Bytes;
+use std::cell::LazyCell;
 
 /// The number of changes that one poll examines, including those of other keys. It bounds the pause of the applier.
 /// After a merge, a poll continues to the end of a gap in which only other keys have changed.
@@ -149,8 +150,8 @@ pub(super) fn serve<S: Store>(
 /// within the reply would look like one of a lost history. One side of the gap's edge therefore passes the gap first.
 fn former_group_end(feed: &Feed, state: &GroupState, poll: &Poll) -> Option<Position> {
     let (Query::Changes { after: cursor }, span) = (&poll.query, poll.scan.span()) else { return None };
+    let cursor = LazyCell::new(|| cursor.within(&span));
     let edges = state.history.gaps.edges(&span).filter(|(edge, after, until)| {
-        let cursor = cursor.within(&span);
         let behind = || cursor.spans().filter(|(_, revision)| *revision < Some(*until));
         behind().any(|((from, _), _)| from < **edge)
             && behind().any(|((_, to), _)| is_before(edge, to.as_ref()))

@@ -116,6 +116,20 @@ fn lost_elections_and_transactions_stay_inside_the_gap_while_revisions_lead_the_
 }
 
 #[test]
+fn election_skips_little_however_long_revisions_have_led_the_clock() {
+    let mut ring = Ring::new(&[]);
+    write(&mut ring, 9, "old");
+    raise_floor(&mut ring, 720 * HOUR_MICROS);
+    let snapshot = copy_store(&ring.store);
+    ring.wall.0 += 10 * HOUR_MICROS;
+    write(&mut ring, 9, "later");
+    let before = ring.state(FIRST).revision;
+    elect(&mut ring);
+    assert!(ring.state(FIRST).revision.0 - before.0 < HOUR_MICROS / 2);
+    expect_reset(&mut ring, &snapshot, |_| {});
+}
+
+#[test]
 fn cursor_of_a_lost_restore_resets_after_the_next_restore() {
     let mut ring = Ring::new(&[]);
     write(&mut ring, 9, "old");
