@@ -15,7 +15,8 @@ use crate::error::Failure;
 use std::io;
 use std::time::Duration;
 
-/// A running follower's last restore point is younger than this. The time since an older one counts as a gap.
+/// The time since an older last restore point counts as a gap. If a healthy follower's `--every` is longer than this,
+/// the operator must wait for the next restore point, or pass `--include-doubtful`.
 const MAX_POINT_AGE: Duration = Duration::from_secs(60);
 
 /// A key that has changed in the period, or may have.
@@ -156,7 +157,8 @@ fn first_gap<'a>(mut reached: (Moment, &'a Point), ends: &[(Moment, &'a Point)],
         }
         reached = (time, end);
     }
-    (now.since(reached.0) > MAX_POINT_AGE).then(|| format!("the backup ends at {}", reached.0))
+    let advice = "run this within a minute after the next restore point, or pass --include-doubtful";
+    (now.since(reached.0) > MAX_POINT_AGE).then(|| format!("the backup ends at {}; {advice}", reached.0))
 }
 
 /// Visits at least the changes from `start` to the restore point at `end`, or else to the last one, in all chains of
