@@ -146,7 +146,7 @@ export async function deletePrefix(transport, prefix, signals) {
       const { progress, isDone, pause } = await transport.call(request, { signals }, attempts);
       deleted += progress.deleted;
       // The request takes no idempotency key, so a successful retry does not stop an earlier attempt.
-      isInDoubt ||= attempts.isInDoubt || progress.outcome === "unknown";
+      isInDoubt ||= attempts.mayHaveApplied || progress.outcome === "unknown";
       if (isDone) break;
       cursor = progress.cursor ? `&${query({ cursor: progress.cursor })}` : "";
       await sleep(pause, [...signals, transport.closed]);

@@ -139,6 +139,7 @@ export class Transport {
         const { server, token, outcome } = await (isUrgent ? attempt() : this.#inFlight.run(waiting.signal, attempt));
         if (!(outcome instanceof Failure)) return outcome;
         const mayHideCopy = mayResend() && !isRefusal(outcome.error, ...INVALID_REQUEST_ERRORS);
+        attempts.mayHaveApplied ||= outcome.mayHaveApplied;
         // A later "not applied" describes only its own attempt, so it never clears the doubt.
         if (request.isWrite && (outcome.mayHaveApplied || mayHideCopy)) attempts.isInDoubt = true;
         if (isRefusal(outcome.error, ...RECORDED_ERRORS)) attempts.isInDoubt = false;

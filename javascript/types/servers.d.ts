@@ -10,7 +10,9 @@ export class Attempts {
      * @type {string | null}
      */
     detour: string | null;
-    /** Whether a failed attempt may have been applied. */
+    /** Whether a failed attempt may have been applied, apart from copies that a browser may have resent. */
+    mayHaveApplied: boolean;
+    /** Whether a failed attempt, or a resent copy of it, may have been applied. */
     isInDoubt: boolean;
     /**
      * The latest failure. Its message names the server.

@@ -171,4 +171,5 @@ test("in a browser, a refusal is definite only if no hidden copy of the write ca
   await assert.rejects(put([full, rejected]), StorageQuotaError);
   await assert.rejects(finish(connect(refuse(403, "forbidden")).client.get("a")), RefusedError);
   assert.equal(await put([refuse(429, "quota"), written]), 7n);
+  assert.equal(await finish(connect([refuse(429, "quota"), ok({ deleted: 3 })]).client.deletePrefix("a/")), 3);
 });
