@@ -123,12 +123,15 @@ impl Audit {
         let (line, team) = (escape_controls(&fields.to_string(), &[]), fields["team"].as_str().unwrap_or_default());
         let bytes = line.len() + 1;
         let log_backlog = || LOG_BACKLOG.get().map_or((0, MAX_QUEUED_BYTES), |backlog| backlog());
-        if !self.skips_log && self.claim_room(&self.log_crowding, team, bytes, log_backlog()) {
+        if !self.skips_log && Self::claim_room(&self.log_crowding, team, bytes, log_backlog()) {
             tracing::info!(target: Audit::TARGET, "{line}");
+        } else if !self.has_file() {
+            self.count_crowded_out(team);
         }
         let Some(lines) = &self.lines else { return };
         let file_backlog = (self.queued_bytes.load(Ordering::Relaxed), MAX_QUEUED_BYTES);
-        if !self.claim_room(&self.file_crowding, team, bytes, file_backlog) {
+        if !Self::claim_room(&self.file_crowding, team, bytes, file_backlog) {
+            self.count_crowded_out(team);
             return;
         }
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -143,13 +146,14 @@ impl Audit {
         self.record(event, fields);
     }
 
-    /// Returns true if a queue with these used and total bytes takes a line. Otherwise the line counts as dropped.
-    fn claim_room(&self, queue: &Mutex<Crowding>, team: &str, bytes: usize, (used, total): (usize, usize)) -> bool {
-        let has_room = queue.lock().admit(team, bytes, used, total);
-        if !has_room {
-            self.losses.count_dropped(1, format_args!("the queue has no room for the team `{team}`"));
-        }
-        has_room
+    /// Returns true if a queue with these used and total bytes takes a line.
+    fn claim_room(queue: &Mutex<Crowding>, team: &str, bytes: usize, (used, total): (usize, usize)) -> bool {
+        queue.lock().admit(team, bytes, used, total)
+    }
+
+    /// Counts a line that the file's queue has refused, or the log's queue if there is no file.
+    fn count_crowded_out(&self, team: &str) {
+        self.losses.count_dropped(1, format_args!("the queue has no room for the team `{team}`"));
     }
 
     /// Returns the lines that were dropped or rotated away since the program started.

@@ -50,9 +50,10 @@ impl SecurityContext {
         ServerReport { server, at_ms, auth_file, auth_file_age_ms, audit: self.audit_losses(), teams }
     }
 
-    /// Returns the losses of the audit log, including the records that the program's log has dropped.
+    /// Returns the losses of the audit log. Without a file, they include the records that the program's log dropped.
     pub(super) fn audit_losses(&self) -> AuditLosses {
-        let (mut losses, in_log) = (self.auth().audit().losses(), crate::log::dropped_audit_lines());
+        let mut losses = self.auth().audit().losses();
+        let in_log = if self.auth().audit().has_file() { 0 } else { crate::log::dropped_audit_lines() };
         if losses.dropped == 0 && in_log > 0 {
             "the program's log cannot be written fast enough".clone_into(&mut losses.cause);
         }
