@@ -203,6 +203,7 @@ check_follower() {
 start_with_only_the_data() {
     quietly compose down --timeout 20
     quietly docker volume rm "$COMPOSE_PROJECT_NAME"_{authority,{node,gateway,admin,ctl,prometheus}-files}
+    quietly docker volume rm "$COMPOSE_PROJECT_NAME"_{node,gateway,admin}-audit
     files=(--file docker/compose.yaml)
     start_all
 }
