@@ -239,7 +239,7 @@ install_everywhere() {
 }
 
 # A secured program audits the files that it starts with.
-has_audit_copy() { on "$1" grep -q files_taken "/var/log/scatter/$2" || fail "$2 lacks the audit records"; }
+has_audit_copy() { on "$1" grep -q files_taken "/var/log/scatter-audit/$2" || fail "$2 lacks the audit records"; }
 
 check_secured() {
     local code=0 name
@@ -254,7 +254,7 @@ check_secured() {
     fi
     cannot_act_as_node 1 gateway
     cannot_act_as_node 1 admin
-    for name in node gateway admin; do has_audit_copy 1 $name/audit.log; done
+    for name in node/private gateway admin; do has_audit_copy 1 $name/audit.log; done
     on 2 test ! -e /etc/scatter/authority || fail "a machine with provided credentials generated its own CA"
 }
 
@@ -473,7 +473,7 @@ add_nodes() {
     has_settings 2 scatter-node "$share" "node.cpu_millicores=$((($(on 2 nproc) * 1000 + 2) / 3))"
     has_settings 2 scatter-node@3 "$share" cluster.founders= node.data_dir=/var/lib/scatter-3 \
         peer.advertise=127.0.0.2:7002 http.listen=127.0.0.2:7102 consul.listen=127.0.0.2:8502
-    [ ${#access[@]} = 0 ] || has_audit_copy 2 node/audit-3.log
+    [ ${#access[@]} = 0 ] || has_audit_copy 2 node/private/audit-3.log
     pid=$(pid_of 3 scatter-node)
     set_nodes 3 2
     [ "$(pid_of 3 scatter-node)" = "$pid" ] || fail "an unchanged number of nodes caused a restart"
@@ -611,7 +611,7 @@ remove_and_purge() {
         || fail "removal must delete the programs and keep the data and settings"
     reads 1
     on 3 apt-get purge -q -y scatter >/dev/null 2>&1
-    on 3 sh -c '[ ! -e /var/lib/scatter ] && [ ! -e /var/log/scatter ] && [ ! -e /etc/scatter ]' \
+    on 3 sh -c '[ ! -e /var/lib/scatter ] && [ ! -e /var/log/scatter-audit ] && [ ! -e /etc/scatter ]' \
         || fail "purging leaves something behind"
     [ -z "$(on 3 find /var/lib /etc/systemd/system -maxdepth 2 -name 'scatter-2' -o -name 'scatter-node*')" ] \
         || fail "purging leaves files of the nodes behind"

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Keeps a program running that listens beyond loopback without security modes, as releases up to 0.5.0 allowed. The
-# package runs this script when it replaces such a release.
+# package runs this script when it replaces such a release. It also makes the nodes' data directories private.
 #
 #   keep-unprotected PROGRAM DIRECTORY    writes "off" into DIRECTORY/PROGRAM.toml for each mode that the program lacks
 #
@@ -58,10 +58,17 @@ draft=$(mktemp)
 trap 'rm -f "$draft"' EXIT
 load_variables
 "scatter-$program" --config "$file" --print-config >/dev/null
-# Data that a node has recorded as secured must not be opened.
 data=$(setting node data_dir)
 [[ $data == /* ]] || data=/var/lib/scatter/$data
-[ "$program" != node ] || [ ! -e "$data/secured" ] || exit 0
+if [ "$program" = node ]; then
+    # The users of the gateway and the admin server are in the group scatter.
+    data=$(realpath -m -s -- "$data")
+    for directory in "$data" "$data"-+([0-9]); do
+        [ ! -d "$directory" ] || chmod go= "$directory" || echo "Other users may be able to read $directory" >&2
+    done
+    # Data that a node has recorded as secured must not be opened.
+    [ ! -e "$data/secured" ] || exit 0
+fi
 if is_public peer; then turn_off tls peers; fi
 if is_public http || is_public consul; then
     turn_off tls http
