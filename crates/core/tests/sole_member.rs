@@ -12,7 +12,7 @@ use scatter_core::group::{Configuration, Expiry, Limits, Lookup, Member, Role, S
 use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::store::map::MapStore;
-use scatter_core::store::{Store, StoreError, Visit};
+use scatter_core::store::{Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 use std::time::Duration;
