@@ -13,13 +13,13 @@ use scatter_core::entry::{DiskSpace, Entry, EntryClock, EntryKind, MAX_ENTRY_BYT
 use scatter_core::group::{Configuration, Correction, GroupState, Link, Member, Role};
 use scatter_core::heartbeats::HeartbeatGroup;
 use scatter_core::history::{Mark, Stamp};
-use scatter_core::lineage::{Account, Hold, Progress, Standing};
+use scatter_core::lineage::{Account, Hold, Progress, Standing, VoteRecord};
 use scatter_core::message::{
     AcceptedEntry, Ack, Envelope, Hello, HelloError, Message, PeerMessage, Refusal, SnapshotPiece, Ticket,
 };
 use scatter_core::ops::messages::GroupEnvelope;
 use scatter_core::ops::{Begin, Decide, OperationId, OutboxItem, Pending, Prepare, Resolve, SealedRange, Split};
-use scatter_core::time::{Instant, LogTime};
+use scatter_core::time::{Instant, LogTime, Wall};
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version,
 };
@@ -424,7 +424,18 @@ proptest! {
 
     #[test]
     fn hellos_round_trip(hello in hello()) {
-        check_round_trip(&hello)?;
+        check_round_trip(&Hello { account: None, ..hello.clone() })?;
+        let (mut voted, without_votes) = (hello.clone(), hello.to_bytes());
+        let record = VoteRecord { node: hello.from, last: hello.boot, blanks: vec![(0, 1)], at: Wall(hello.nonce) };
+        voted.account.iter_mut().for_each(|account| account.votes.0.push(record.clone()));
+        let bytes = voted.to_bytes();
+        prop_assert_eq!(Hello::from_all(bytes.clone()), Ok(voted));
+        // The votes are a trailing field, which release 0.5.0 neither sends nor reads.
+        for length in 0..bytes.len() {
+            let expected = (length == without_votes.len()).then_some(&hello);
+            let decoded = Hello::from_all(bytes.slice(..length)).ok();
+            prop_assert_eq!(decoded.as_ref(), expected);
+        }
     }
 
     #[test]

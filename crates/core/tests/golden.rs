@@ -163,7 +163,9 @@ fn damage(cluster: &mut Cluster, node: char, key: &str) {
 
 impl Runner {
     fn new() -> Self {
-        Self { cluster: Cluster::empty(), founders: String::new(), settings: Vec::new(), saved: BTreeMap::new() }
+        let mut cluster = Cluster::empty();
+        cluster.network.omits_ledgers = true;
+        Self { cluster, founders: String::new(), settings: Vec::new(), saved: BTreeMap::new() }
     }
 
     fn config(&self, letter: char) -> Config {

@@ -312,9 +312,13 @@ impl<T: Encode + Default + PartialEq> Encode for Trailing<T> {
     }
 }
 
-impl<T: Decode + Default> Decode for Trailing<T> {
+impl<T: Decode + Default + PartialEq> Decode for Trailing<T> {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        if from.is_empty() { Ok(Self::default()) } else { T::decode(from).map(Self) }
+        if from.is_empty() {
+            return Ok(Self::default());
+        }
+        let value = T::decode(from)?;
+        if value == T::default() { Err(DecodeError::Invalid("a default that takes bytes")) } else { Ok(Self(value)) }
     }
 }
 

@@ -33,7 +33,7 @@ impl Cluster {
                 if let Some(progress) = sender.map(|sender| sender.node.progress()) {
                     self.process(to).node.note_progress(id(from), progress);
                 }
-                if self.admits(from, to, &flight.ledger) {
+                if self.network.omits_ledgers || self.admits(from, to, &flight.ledger) {
                     self.input(to, Input::Message { from: id(from), message: flight.message });
                 }
             }

@@ -67,6 +67,8 @@ pub(crate) struct Network {
     pub(crate) rules: Vec<Rule>,
     /// The nodes that send [legacy forms](to_legacy_form), like release 0.5.0 between two connections.
     pub(crate) legacy_senders: BTreeSet<char>,
+    /// True if messages travel without their sender's ledger. Its fsyncs would add a line to each step of a trace.
+    pub(crate) omits_ledgers: bool,
     /// The latency in addition to the default of 1 ms.
     pub(crate) extra_latency_ms: u64,
     connected: BTreeSet<(char, char, (u64, u64))>,

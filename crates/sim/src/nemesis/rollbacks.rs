@@ -286,13 +286,16 @@ impl World {
     }
 
     /// I147: a diverged replica never counts as up to date. I148: a node with writes of the new history is not held for
-    /// good.
+    /// good, unless it is a witness in another group.
     fn check_branch(&self, host: usize, stopped_at: Time) -> CheckResult {
-        for group in self.hosts[host].process.iter().flat_map(|process| process.node.groups()) {
+        let groups = || self.hosts[host].process.iter().flat_map(|process| process.node.groups());
+        // A witness can follow the new history in one group before another group shows that it has diverged.
+        let is_spared = !self.is_held_for_good(host) || groups().any(|group| self.observer.has_diverged(host, group));
+        for group in groups() {
             require(147, !self.observer.has_diverged(host, group) || !self.is_fresh(host, group, stopped_at), || {
                 format!("host {host} serves the lost history of group {group}")
             })?;
-            require(148, !self.is_held_for_good(host) || !self.observer.has_new_write(host, group), || {
+            require(148, is_spared || !self.observer.has_new_write(host, group), || {
                 format!("host {host} has new writes of group {group}, but is held: {:?}", self.hold_of(host))
             })?;
         }
