@@ -150,6 +150,8 @@ fn late_witness_keeps_the_lost_write_and_doctor_reports_it() {
     restore(&cluster.nodes[2], &copy);
     cluster.nodes[1..].iter_mut().for_each(Member::start);
     assert_eq!(value(&cluster.nodes[1], "balance"), "old");
+    // Until a write is acknowledged, only the leader may know that its mark is decided.
+    put_with_retries(cluster.nodes[1].http, "other", b"new");
 
     // Only the restored node can tell the witness which disk was rolled back.
     cluster.nodes[1].process_ref().pause();
@@ -173,7 +175,11 @@ fn lose_a_split(cluster: &mut Cluster, operator: &Operator) {
     put_with_retries(cluster.nodes[0].http, "balance", b"acknowledged");
     operator.run_operation(&group, "split", r#"{"at":"01"}"#);
     put_with_retries(cluster.nodes[0].http, "balance", b"in the child");
-    [2, 0].into_iter().for_each(|index| cluster.nodes[index].kill());
+    wait::until_true("the witness has the write", || {
+        value(&cluster.nodes[0], "balance?consistency=any") == "in the child"
+    });
+    cluster.nodes[2].kill();
+    assert!(cluster.nodes[0].terminate().success());
     restore(&cluster.nodes[2], &copy);
 }
 
