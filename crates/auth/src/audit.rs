@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, OnceLock};
 
-/// The environment variable that names a file for a copy of the lines in the program's log. Whoever keeps that log
-/// rotates it regardless of teams. Unlike a setting, this variable yields to an `auth.audit_file` from any source.
+/// The environment variable that names a file for a copy of the lines in the program's log. The host rotates that
+/// log regardless of teams. Unlike a setting, this variable yields to an `auth.audit_file` from any source.
 const COPY_VARIABLE: &str = "SCATTER_AUDIT_COPY";
 
 /// The capacity of the queue to the file.

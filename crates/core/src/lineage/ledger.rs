@@ -76,7 +76,7 @@ impl VoteRecord {
 pub struct LedgerChanges {
     /// The changed records.
     pub records: Vec<VoteRecord>,
-    /// A node whose blank the sender has refused while the sender was serving. Whoever has accepted it must stop.
+    /// A node whose blank the sender has refused while it was serving. Each node that has accepted the blank must stop.
     pub overruled: Option<NodeId>,
 }
 
