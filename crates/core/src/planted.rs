@@ -940,6 +940,19 @@ bugs! {
     /// After an unsafe recovery, a live session does not get its lost bindings back.
     LostBindingsIgnored => "lost-bindings-ignored",
     WaitersTimeOut => "waiters-time-out" in protocol,
+    RangeNotCompared => "range-not-compared" in protocol,
+    MovedAnchorNotClaimed => "moved-anchor-not-claimed" in protocol,
+    MovedAnchorWaitsForever => "moved-anchor-waits-forever" in protocol,
+    /// A write ignores the locks on spans.
+    WriteIgnoresSpan => "write-ignores-span",
+    /// A `Prepare` locks a span that has another attempt's exclusive intent.
+    SpanIgnoresIntent => "span-ignores-intent",
+    /// A split or a range transfer does not divide the lock on a span.
+    SpanNotDivided => "span-not-divided",
+    /// New locks on spans pass a key that is overdue.
+    SpansExtendTtl => "spans-extend-ttl",
+    /// New locks on spans pass a waiting writer.
+    SpansPassWriters => "spans-pass-writers",
     /// A request stays in its lock queue after its client has disconnected.
     AbandonedWaiterKept => "abandoned-waiter-kept",
     /// A `Prepare` deletes the key of an ended session although the key should be kept.

@@ -123,6 +123,8 @@ fn holds(source: &mut impl KeySource, key: &Key, test: &Test) -> Result<bool, St
             let has_length = source.key_state(key)?.map_or(0, |state| state.meta_bytes) == meta.len();
             has_length && (meta.is_empty() || source.row(key)?.attributes.meta() == meta)
         }
+        // The coordinator compares the contents, because a range can have pieces in several groups.
+        Test::Range { .. } => true,
         Test::AtLeast { bound } => number(source, key)?.is_some_and(|number| number >= *bound),
         Test::AtMost { bound } => number(source, key)?.is_some_and(|number| number <= *bound),
     })

@@ -62,6 +62,12 @@ pub enum Bug {
     CleanupSkipsWaiters,
     /// A transaction with many parts is aborted while it waits for locks.
     WaitersTimeOut,
+    /// A transaction locks its ranges, but commits whatever they contain.
+    RangeNotCompared,
+    /// A transaction moves its anchor without recording that under its idempotency key.
+    MovedAnchorNotClaimed,
+    /// A transaction with a moved anchor waits as long as any other.
+    MovedAnchorWaitsForever,
     /// A range read does not raise the revisions of lagging groups to its index.
     RangeFloorSkipped,
     /// A range read takes its index after the scan.

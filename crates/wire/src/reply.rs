@@ -311,6 +311,10 @@ impl ReplyBody {
             && version < PollReply::GAPS_SINCE
         {
             reply.gap_end = Version(0);
+        } else if let Self::Txn { outcome: outcome @ TxnOutcome::Anchored { .. }, .. } = self
+            && version < TxnOutcome::ANCHORED_SINCE
+        {
+            *outcome = TxnOutcome::Unknown;
         }
     }
 }

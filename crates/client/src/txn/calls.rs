@@ -11,9 +11,10 @@ use crate::write_windows::SMALL_WRITE_BYTES;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use scatter_protocol::admission::{Demand, Limiter, Waiting};
-use scatter_protocol::txn::{Call, Delivery, RESPONSIVE_FOR, TxnOutcome, TxnRequest};
+use scatter_protocol::codec::Decode as _;
+use scatter_protocol::txn::{Call, Delivery, RESPONSIVE_FOR, TxnCommand, TxnOutcome, TxnRequest};
 use scatter_protocol::types::GroupId;
-use scatter_wire::{ClientBody, ReplyBody};
+use scatter_wire::{ClientBody, FORBIDDEN, Refusal, ReplyBody};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -52,6 +53,11 @@ struct CallWork {
 }
 
 impl CallWork {
+    fn is_new(&self) -> bool {
+        let TxnRequest::Command { command, .. } = &self.request else { return false };
+        TxnCommand::from_all(command.clone()).is_ok_and(|it| it.claims_or_has_ranges() && it.is_well_formed())
+    }
+
     fn delivery(&self, outcome: TxnOutcome) -> Delivery {
         Delivery { outcome: Some(outcome), in_doubt: self.give_up() == Certainty::Unknown }
     }
@@ -86,6 +92,10 @@ impl Work for CallWork {
         match ended {
             AttemptResult::Reply(ReplyBody::Txn { outcome, group, epoch, .. }) => {
                 NextStep::Done((self.delivery(outcome), Some(Served { group, epoch })))
+            }
+            // Release 0.5.0 cannot decode these commands.
+            AttemptResult::Refused(Refusal::Malformed { text }) if !text.starts_with(FORBIDDEN) && self.is_new() => {
+                NextStep::Done((self.delivery(TxnOutcome::Unsupported), None))
             }
             _ => NextStep::Retry,
         }

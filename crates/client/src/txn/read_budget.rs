@@ -31,7 +31,11 @@ pub(super) struct HeldReads<'a> {
 impl<'a> HeldReads<'a> {
     /// Adds the values in `outcome`. Returns false if they do not fit.
     pub(super) fn charge(&mut self, budget: &'a ReadBudget, outcome: &TxnOutcome) -> bool {
-        let (TxnOutcome::Read { vote, .. } | TxnOutcome::Prepared { vote, .. }) = outcome else { return true };
+        let (TxnOutcome::Read { vote, .. } | TxnOutcome::Scanned { vote, .. } | TxnOutcome::Prepared { vote, .. }) =
+            outcome
+        else {
+            return true;
+        };
         for (_, result) in vote.then.results.iter().chain(&vote.otherwise.results) {
             if let OpResult::Got { row: Some(row) } = result {
                 self.uncharged += row.value.len() + row.attributes.meta().len();

@@ -17,10 +17,11 @@ use scatter_protocol::admission::{Demand, Limiter};
 use scatter_protocol::ring::Key;
 use scatter_protocol::session::{Binding, Permit};
 use scatter_protocol::txn::{
-    Coordinator, Delivery, INTENT_TIMEOUT, OpError, RESPONSIVE_FOR, Routes, Transaction, TxnFailure, TxnRequest,
-    TxnResult,
+    Contention, Coordinator, Delivery, INTENT_TIMEOUT, InvalidTransaction, OpError, RESPONSIVE_FOR, Routes,
+    Transaction, TxnFailure, TxnRequest, TxnResult,
 };
 use scatter_protocol::types::{GroupId, Version};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -53,6 +54,14 @@ impl Routes for CachedRoutes<'_> {
 
     fn is_responsive(&self, key: &Key) -> bool {
         self.owner(key).is_some_and(|group| self.shared.responsive_groups.has_replied_within(group, RESPONSIVE_FOR))
+    }
+
+    fn owner_end(&self, key: &Key) -> Option<Key> {
+        self.view.owner(&key.position()).map(|route| &route.range).filter(|range| !range.is_whole())?.end.key()
+    }
+
+    fn contention(&self) -> Option<Arc<Contention>> {
+        Some(self.shared.contention.clone())
     }
 
     fn intent_timeout(&self, key: &Key) -> Duration {
@@ -186,6 +195,7 @@ impl Client {
             TxnFailure::IdempotencyMismatch => TxnError::IdempotencyMismatch,
             TxnFailure::Conflict => TxnError::Conflict,
             TxnFailure::Full => self.shed(Limiter::TransactionRecords),
+            TxnFailure::RangesTooLarge => InvalidTransaction::RangesTooLarge.into(),
             TxnFailure::Unsupported => TxnError::Unsupported,
             TxnFailure::SessionNotFound => TxnError::SessionNotFound,
             TxnFailure::SessionLimit(limit) => TxnError::SessionLimit(limit),

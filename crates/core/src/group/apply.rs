@@ -153,7 +153,7 @@ impl<S: Store> ApplyContext<'_, S> {
             | EntryKind::TransferDecide
             | EntryKind::TransferResolve
             | EntryKind::Settle
-            | EntryKind::Recover => self.apply_group_operation(slot, entry),
+            | EntryKind::Recover => self.apply_group_operation(slot, entry)?,
             EntryKind::Correct => self.correct(entry.body.clone()),
         }
         if self.exceeds_ceiling(self.state.revision) {
@@ -347,12 +347,13 @@ impl<S: Store> ApplyContext<'_, S> {
 
     /// Applies an entry of a group operation, such as a split or a range transfer, to the group state. The caller makes
     /// the resulting changes to the stored data.
-    fn apply_group_operation(&mut self, slot: Slot, entry: &Entry) {
+    fn apply_group_operation(&mut self, slot: Slot, entry: &Entry) -> Result<(), StoreError> {
         self.save_state();
         let body = entry.body.clone();
         match entry.kind {
             EntryKind::Split => {
                 if let Ok(split) = Split::from_all(body) {
+                    self.divide_spans(&split.at)?;
                     self.reshaped = self.state.split(&split, slot).map(|child| RangeChange::Split(Box::new(child)));
                 }
             }
@@ -363,6 +364,8 @@ impl<S: Store> ApplyContext<'_, S> {
             }
             EntryKind::TransferPrepare => {
                 if let Ok(prepare) = Prepare::from_all(body) {
+                    self.divide_spans(&prepare.transfer.moving.start)?;
+                    self.divide_spans(&prepare.transfer.moving.end)?;
                     let (records, lanes) = (*self.idempotency_records, &*self.lanes);
                     self.state.prepare(&prepare, slot, records, || lanes.encode_all());
                 }
@@ -416,6 +419,7 @@ impl<S: Store> ApplyContext<'_, S> {
             | EntryKind::Links
             | EntryKind::Correct => {}
         }
+        Ok(())
     }
 
     /// Saves the group state before a batch first changes the metadata. The saved state triggers a rewrite of the

@@ -30,7 +30,7 @@ use super::tablets::Location;
 use crate::codec::{Decode, Encode};
 use crate::ops::Pending;
 use crate::planted::{self, Bug, OrBug};
-use crate::ring::Position;
+use crate::ring::{Key, Position};
 use crate::store::{Batch, Store, StoreError, Visit, check_lost};
 use crate::time::LogTime;
 use crate::types::Version;
@@ -137,6 +137,8 @@ struct DeadlineScan {
     /// The earliest deadline of a held item. An item is held, and does not expire, while its range is sealed for a
     /// range transfer or while a transaction has locked it.
     held_deadline: Option<LogTime>,
+    /// The due keys that a lock holds.
+    overdue: Vec<Key>,
 }
 
 impl<S: Store> StateMachine<S> {
@@ -191,6 +193,7 @@ impl<S: Store> StateMachine<S> {
             // A queue cannot get more turns than this beside the full ones.
             let share = limit.div_ceil(full_queues + 1);
             let scan = self.scan_queue(queue, log_time, share)?;
+            scan.overdue.iter().for_each(|key| self.transactions.note_overdue(key));
             if scan.due.is_empty() {
                 self.fronts.set(queue, scan.next);
                 if scan.next.is_some_and(|next| next > log_time) {
@@ -311,6 +314,12 @@ impl<S: Store> StateMachine<S> {
             } else {
                 (foreign, last) = (foreign + 1, deadline);
                 if is_held {
+                    if let Expiry::Key { key, .. } = &expiry
+                        && is_locked
+                        && !is_lost(&expiry)
+                    {
+                        scan.overdue.push(key.clone());
+                    }
                     scan.held_deadline = scan.held_deadline.into_iter().chain([deadline]).min();
                 } else if skipped.len() < SWEEP_BATCH {
                     skipped.push(key.to_vec());

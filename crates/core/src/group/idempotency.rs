@@ -254,11 +254,21 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Returns the outcome that is recorded under a transaction's idempotency key.
     pub(super) fn replayed_commit(&mut self, commit: &Commit) -> Result<Option<TxnOutcome>, StoreError> {
         let Some(idempotency) = &commit.idempotency else { return Ok(None) };
-        let at = self.locate_record(&commit.anchor, idempotency.method, &idempotency.key)?;
+        let is_put = self.scoped_idempotency(commit).is_some_and(|scoped| scoped.method == PUT);
+        self.recorded_transaction(&commit.anchor, idempotency, is_put)
+    }
+
+    /// Returns the outcome that is recorded at `key` for a transaction. `is_put` is true if that only puts this key.
+    pub(super) fn recorded_transaction(
+        &mut self,
+        key: &Key,
+        idempotency: &Idempotency,
+        is_put: bool,
+    ) -> Result<Option<TxnOutcome>, StoreError> {
+        let at = self.locate_record(key, idempotency.method, &idempotency.key)?;
         let mut record = self.record(&at)?;
         if record.is_none() && self.state.follows(Rule::PutsShareRecords) {
-            let is_put = self.scoped_idempotency(commit).is_some_and(|scoped| scoped.method == PUT);
-            let at = self.locate_record(&commit.anchor, PUT, &idempotency.key)?;
+            let at = self.locate_record(key, PUT, &idempotency.key)?;
             record = self.record(&at)?.filter(|record| is_put || matches!(record.outcome, CommandOutcome::Txn(_)));
         }
         Ok(record.map(|record| match record.outcome {
@@ -319,6 +329,15 @@ impl<S: Store> ApplyContext<'_, S> {
             if non_negative(*self.idempotency_records) <= self.limits.max_idempotency_records || !self.evict_oldest()? {
                 break;
             }
+        }
+        Ok(())
+    }
+
+    /// Deletes the record of an idempotency key, if there is one.
+    pub(super) fn forget_idempotent(&mut self, key: &Key, idempotency: &Idempotency) -> Result<(), StoreError> {
+        let at = self.locate_record(key, idempotency.method, &idempotency.key)?;
+        if let Some(record) = self.record(&at)? {
+            self.delete_record(at, record.deadline, record.version);
         }
         Ok(())
     }

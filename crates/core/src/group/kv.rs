@@ -345,6 +345,7 @@ impl<S: Store> ApplyContext<'_, S> {
         version: Version,
         before: Option<KeyMeta>,
     ) {
+        self.transactions.note_written(key);
         let level = self.state.feature_level;
         let modified = date_of_write(level, self.state.log_time, Wall(self.clock.0));
         let location = self.scratch.location;
@@ -385,6 +386,7 @@ impl<S: Store> ApplyContext<'_, S> {
 
     /// Deletes `key`, whose metadata is `current`. Call [`Self::locate`] first.
     pub(super) fn delete(&mut self, key: &Key, current: KeyMeta, version: Version, cause: DeleteCause) {
+        self.transactions.note_written(key);
         self.batch.delete(&self.scratch.key);
         self.uncount(current);
         self.scratch.recent.set(key.bytes(), None);

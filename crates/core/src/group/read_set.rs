@@ -84,6 +84,13 @@ impl ReadSet<'_> {
     fn txn_command(&mut self, command: TxnCommand) {
         match command {
             TxnCommand::Prepare { prepare } => self.part(&prepare.part),
+            TxnCommand::Claim { prepare, idempotency } => {
+                if let Some(home) = prepare.part.keys().last() {
+                    self.idempotency(home, Some(&idempotency));
+                    self.record(home, idempotency::PUT, &idempotency.key);
+                }
+                self.part(&prepare.part);
+            }
             TxnCommand::Commit { commit } => {
                 self.idempotency(&commit.anchor, commit.idempotency.as_ref());
                 commit.idempotency.iter().for_each(|it| self.record(&commit.anchor, idempotency::PUT, &it.key));
@@ -100,7 +107,7 @@ impl ReadSet<'_> {
         for step in &part.steps {
             let needs_value = match &step.kind {
                 StepKind::If { test } => {
-                    !matches!(test, Test::Version { .. } | Test::Exists { .. } | Test::Meta { .. })
+                    !matches!(test, Test::Version { .. } | Test::Exists { .. } | Test::Meta { .. } | Test::Range { .. })
                 }
                 StepKind::Do { action, .. } => matches!(action, Action::Get | Action::Add { .. }),
             };

@@ -107,6 +107,7 @@ impl GroupState {
 fn level_of_txn(command: &TxnCommand) -> FeatureLevel {
     let of_part = command.part().map_or(FeatureLevel::TRANSACTIONS, level_of_part);
     match command {
+        _ if command.claims_or_has_ranges() => FeatureLevel::HISTORY,
         TxnCommand::Session { command: SessionCommand::Open { .. } } => FeatureLevel::RETENTION,
         TxnCommand::Session { .. } => FeatureLevel::SESSIONS,
         TxnCommand::Commit { commit } if commit.vote.names_session() => of_part.max(FeatureLevel::SESSIONS),

@@ -105,6 +105,17 @@ impl Decode for TabletMap {
 }
 
 impl TabletMap {
+    /// Like [`super::GroupState::served_until`], for the positions that the pieces hold.
+    pub(super) fn contiguous_until(&self, from: &Position) -> Option<Option<Position>> {
+        let (mut piece, mut at) = (self.find(&from.0)?, from);
+        while piece.range.end > *at {
+            at = &piece.range.end;
+            let Some(next) = self.find(&at.0) else { return Some(Some(at.clone())) };
+            piece = next;
+        }
+        Some(None)
+    }
+
     /// Maps a whole range to one tablet, without a clock offset.
     #[must_use]
     pub fn single(range: KeyRange, tablet: TabletId) -> Self {

@@ -8,6 +8,8 @@
 //! A read reserves nothing, and waits only for the intent that first blocked it. A later intent belongs to a
 //! transaction that was undecided when the read began, so the read may ignore it.
 
+mod reservations;
+
 use crate::applier::{Applier, ApplyOutput};
 use crate::codec::Decode;
 use crate::command::Command;
@@ -19,6 +21,7 @@ use crate::time::Instant;
 use crate::txn::{MAX_LOCK_WAIT, TxnCommand, TxnId};
 use crate::types::GroupId;
 use bytes::Bytes;
+use reservations::{Reservations, Sweep, Ticket};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -30,6 +33,9 @@ pub const MAX_LOCK_WAITER_BYTES: usize = 64 << 20;
 
 /// The estimated memory for tracking and reserving one key of a waiting request.
 const KEY_OVERHEAD_BYTES: usize = 192;
+
+/// The maximum number of keys between two calls of [`LockQueues::take_contended`].
+const MAX_CONTENDED: usize = 256;
 
 /// How long a proposed `Prepare` keeps its reservations if its intents do not appear.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -59,6 +65,8 @@ enum Request {
         keys: Vec<(Key, bool)>,
         /// The number of keys that are reserved and free.
         passed: usize,
+        /// The spans of a `Prepare` with range conditions.
+        sweep: Option<Box<Sweep>>,
     },
 }
 
@@ -68,58 +76,8 @@ struct Waiter<W> {
     deadline: Instant,
     /// The reply handle. `None` for a proposed `Prepare`, which only keeps its reservations.
     reply_to: Option<W>,
-}
-
-/// A waiter's place in the queue: whether it takes locks, and its arrival number. Requests that take no locks go first.
-type Ticket = (bool, u64);
-
-#[derive(Debug)]
-struct Reservation {
-    owner: Ticket,
-    /// The first waiter in the order of service that has found the key reserved.
-    next: Option<Ticket>,
-}
-
-#[derive(Default, Debug)]
-struct Reservations {
-    keys: BTreeMap<Key, Reservation>,
-    /// The keys on which proposed `Prepare`s are about to take shared intents.
-    shared: BTreeSet<(Key, Ticket)>,
-    /// The ticket from which the waiters must be checked again.
-    recheck_from: Option<Ticket>,
-}
-
-impl Reservations {
-    /// Returns true if the key is now reserved for `ticket`.
-    fn reserve(&mut self, key: &Key, ticket: Ticket) -> bool {
-        let reservation = self.keys.entry(key.clone()).or_insert(Reservation { owner: ticket, next: None });
-        if reservation.owner != ticket {
-            reservation.next = reservation.next.into_iter().chain([ticket]).min();
-        }
-        reservation.owner == ticket
-    }
-
-    /// Releases the key if it is reserved for `ticket`. The next waiter for the key is checked before all later ones.
-    fn release(&mut self, key: &Key, ticket: Ticket) {
-        if let Some(reservation) = self.keys.get(key).filter(|reservation| reservation.owner == ticket) {
-            self.recheck_from = self.recheck_from.into_iter().chain(reservation.next).min();
-            self.keys.remove(key);
-        }
-        if self.shared.remove(&(key.clone(), ticket)) {
-            let waiters = self.keys.get(key).into_iter().flat_map(|it| it.next.into_iter().chain([it.owner]));
-            self.recheck_from = waiters.chain(self.recheck_from).min();
-        }
-    }
-
-    /// Lets other readers have the key. Writers keep waiting, because a blocked `Commit` would lose its place.
-    fn share(&mut self, key: &Key, ticket: Ticket) {
-        self.release(key, ticket);
-        self.shared.insert((key.clone(), ticket));
-    }
-
-    fn is_shared(&self, key: &Key) -> bool {
-        self.shared.range((key.clone(), Ticket::default())..).next().is_some_and(|(first, _)| first == key)
-    }
+    /// True if a key at which the request waited is among the contended keys.
+    is_counted: bool,
 }
 
 #[derive(Debug)]
@@ -157,17 +115,18 @@ pub struct LockQueues<W> {
     waiting: usize,
     bytes: usize,
     woken: Vec<(GroupId, W, Wake)>,
+    contended: Vec<(GroupId, Key)>,
 }
 
 impl<W> Default for LockQueues<W> {
     fn default() -> Self {
         let (queues, deadlines) = (BTreeMap::new(), BTreeSet::new());
-        Self { queues, deadlines, arrivals: 0, waiting: 0, bytes: 0, woken: Vec::new() }
+        Self { queues, deadlines, arrivals: 0, waiting: 0, bytes: 0, woken: Vec::new(), contended: Vec::new() }
     }
 }
 
 impl<W> LockQueues<W> {
-    /// Returns the number of waiting requests. While it is zero, a `Prepare` may skip [`Self::admit`].
+    /// Returns the number of waiting requests. While it is zero, a `Prepare` without ranges may skip [`Self::admit`].
     #[must_use]
     pub const fn waiting(&self) -> usize {
         self.waiting
@@ -182,6 +141,11 @@ impl<W> LockQueues<W> {
     /// Removes and returns the requests whose wait has ended.
     pub fn take_woken(&mut self) -> Vec<(GroupId, W, Wake)> {
         std::mem::take(&mut self.woken)
+    }
+
+    /// Removes and returns keys at which commands have had to wait, one for each command.
+    pub fn take_contended(&mut self) -> Vec<(GroupId, Key)> {
+        std::mem::take(&mut self.contended)
     }
 
     /// Queues a new `Prepare` before it is proposed, so that it cannot overtake waiting requests.
@@ -298,7 +262,7 @@ impl<W> LockQueues<W> {
         let is_full = queue.waiters.len() >= MAX_LOCK_WAITERS || self.bytes > MAX_LOCK_WAITER_BYTES;
         let deadline = if is_full { now } else { now.after(wait.min(MAX_LOCK_WAIT)) };
         let ticket = kept.unwrap_or((request.prepares().is_some(), self.arrivals));
-        queue.waiters.insert(ticket, Waiter { request, deadline, reply_to: Some(reply_to) });
+        queue.waiters.insert(ticket, Waiter { request, deadline, reply_to: Some(reply_to), is_counted: false });
         self.deadlines.insert((deadline, group, ticket));
         self.check(table, group, ticket, now);
         self.recheck(applier, group, now);
@@ -319,23 +283,41 @@ impl<W> LockQueues<W> {
     fn check(&mut self, table: &TxnTable, group: GroupId, ticket: Ticket, now: Instant) {
         let Some(Queue { waiters, reserved, .. }) = self.queues.get_mut(&group) else { return };
         let Some(waiter) = waiters.get_mut(&ticket) else { return };
-        let (command, prepares, keys, passed) = match &mut waiter.request {
+        let (command, prepares, keys, passed, sweep) = match &mut waiter.request {
             Request::Read { key, holder } if table.holds(key, *holder) => return,
             Request::Read { .. } => return self.remove(group, ticket, Wake::Read),
-            Request::Command { command, prepares, keys, passed } => (command, *prepares, &*keys, passed),
+            Request::Command { command, prepares, keys, passed, sweep } => (command, *prepares, &*keys, passed, sweep),
         };
         let is_held = |key: &Key| prepares.is_some_and(|id| table.holds(key, id));
-        while let Some((key, is_exclusive)) = keys.get(*passed) {
+        // A repeated `Prepare` must not queue behind the writers that wait for its spans.
+        let mut sweep = sweep.as_deref_mut().filter(|_| waiter.reply_to.is_some() && !is_held(&keys[0].0));
+        let waits_at = loop {
+            let next = keys.get(*passed);
+            if let Some(sweep) = &mut sweep
+                && !sweep.advance(table, reserved, ticket, next.map(|(key, _)| key))
+            {
+                break sweep.obstacle.clone();
+            }
+            let Some((key, is_exclusive)) = next else { break None };
             if !is_held(key) {
                 let is_reserved = reserved.reserve(key, ticket);
                 // At its last key, a command that takes no locks cannot delay the owner of the reservation.
                 let may_overtake = prepares.is_none() && *passed + 1 == keys.len();
                 let has_turn = (is_reserved || may_overtake).or_bug(Bug::ReservationsIgnored, || true);
-                if !has_turn || table.conflicts(key, *is_exclusive) || *is_exclusive && reserved.is_shared(key) {
-                    return;
+                let is_shared = *is_exclusive && reserved.is_shared(key, ticket);
+                if !has_turn || table.conflicts(key, *is_exclusive) || is_shared {
+                    break Some(key.clone());
                 }
             }
+            sweep.iter_mut().for_each(|sweep| sweep.pass(key));
             *passed += 1;
+        };
+        sweep.iter().for_each(|sweep| reserved.reserve_spans(sweep, ticket, waits_at.as_ref()));
+        if let Some(key) = waits_at {
+            if !std::mem::replace(&mut waiter.is_counted, true) && self.contended.len() < MAX_CONTENDED {
+                self.contended.push((group, key.detached()));
+            }
+            return;
         }
         let wake = Wake::Propose(command.clone());
         if prepares.is_none() || keys.iter().all(|(key, _)| is_held(key)) {
@@ -354,10 +336,11 @@ impl<W> LockQueues<W> {
 
     fn remove(&mut self, group: GroupId, ticket: Ticket, wake: Wake) {
         let Some(queue) = self.queues.get_mut(&group) else { return };
-        let Some(Waiter { request, deadline, reply_to }) = queue.waiters.remove(&ticket) else { return };
+        let Some(Waiter { request, deadline, reply_to, .. }) = queue.waiters.remove(&ticket) else { return };
         self.deadlines.remove(&(deadline, group, ticket));
         self.bytes -= request.bytes();
-        if let Request::Command { keys, .. } = &request {
+        if let Request::Command { keys, sweep, .. } = &request {
+            sweep.iter().for_each(|sweep| queue.reserved.release_spans(sweep, ticket));
             keys.iter().for_each(|(key, _)| queue.reserved.release(key, ticket));
         }
         if queue.waiters.is_empty() {
@@ -399,10 +382,10 @@ impl Request {
 }
 
 fn request_of(command: Bytes, was_blocked: bool) -> Request {
-    let (mut prepares, mut keys) = (None, Vec::new());
+    let (mut prepares, mut keys, mut spans) = (None, Vec::new(), Vec::new());
     if let Ok(decoded) = TxnCommand::from_all(command.clone()) {
-        if let TxnCommand::Prepare { prepare } = &decoded {
-            prepares = Some(prepare.id);
+        if let Some(prepare) = decoded.prepare() {
+            (prepares, spans) = (Some(prepare.id), prepare.part.spans());
         }
         // An expired key admits no further shared intents, so a blocked `Prepare` waits until its keys have none.
         let needs_free_keys = was_blocked && prepares.is_some();
@@ -413,5 +396,6 @@ fn request_of(command: Bytes, was_blocked: bool) -> Request {
         keys.sort_by(|(a, _), (b, _)| a.ring_cmp(b));
         keys.dedup();
     }
-    Request::Command { command, prepares, keys, passed: 0 }
+    let sweep = (!spans.is_empty()).then(|| Box::new(Sweep::new(spans)));
+    Request::Command { command, prepares, keys, passed: 0, sweep }
 }

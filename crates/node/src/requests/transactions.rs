@@ -13,7 +13,8 @@ use scatter_core::group::txn::PinnedPart;
 use scatter_core::ring::Position;
 use scatter_core::serving::{ReadBasis, ReplicaRead};
 use scatter_core::session::SessionCommand;
-use scatter_core::txn::{MAX_LOCK_WAIT, ReadPart, ReadPurpose, TxnCommand, TxnOutcome, TxnRequest};
+use scatter_core::txn::{MAX_LOCK_WAIT, MAX_STEPS, Part, ReadPart, ReadPurpose, TxnCommand, TxnOutcome, TxnRequest};
+use scatter_core::types::FeatureLevel;
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,13 +69,21 @@ impl NodeService {
         {
             return self.guard_keep_alives(key.position(), sessions.clone(), caller, waiter);
         }
+        // Only a leader reports `Unsupported`, because a follower's feature level may be outdated.
+        if replica.level < FeatureLevel::HISTORY
+            && command.claims_or_has_ranges()
+            && self.serving.leads(self.node(), replica.group)
+        {
+            return waiter.answer(self.txn_reply(&replica, TxnOutcome::Unsupported));
+        }
         let bytes = with_creator(&command, &mut waiter).map_or(bytes, |creation| creation.to_bytes());
         replica.stats.on_write(key);
-        let (group, is_prepare) = (replica.group, matches!(command, TxnCommand::Prepare { .. }));
+        let (group, is_prepare) = (replica.group, command.prepare().is_some());
+        let has_ranges = command.part().is_some_and(Part::has_ranges);
         // A `Prepare` must leave time for its `Commit`.
         waiter.origin().rounds = 1 + u32::from(is_prepare);
         self.submit(group, Demand::of_command(&command, &bytes), waiter, move |service, waiter| {
-            if is_prepare && service.serving.counts.transactions.has_lock_waiters() {
+            if has_ranges || is_prepare && service.serving.counts.transactions.has_lock_waiters() {
                 Event::Txn(Box::new(TxnJob::Admit(group, bytes, waiter)))
             } else {
                 Event::Propose { group, command: bytes, waiter }
@@ -116,7 +125,9 @@ impl NodeService {
         read: Arc<ReadPart>,
         waiter: &Waiter,
     ) -> Result<TxnOutcome, ReplyBody> {
+        let range_keys: u64 = read.part.steps.iter().filter_map(|it| Some(u64::from(it.range()?.1.keys))).sum();
         let is_urgent = read.part.steps.len() <= MAX_SMALL_READ_STEPS || read.purpose == ReadPurpose::Prepared;
+        let is_urgent = is_urgent && range_keys <= MAX_STEPS as u64;
         let _permit = if is_urgent { self.part_reads.acquire().await.ok() } else { self.page_readers.admit().await };
         if waiter.is_expired() {
             return Err(self.serving.drop_expired());
@@ -163,7 +174,7 @@ impl ServingState {
 
 /// Returns the size of the values in the outcome of a read, and zero for the outcome of a command.
 pub(crate) fn read_bytes(outcome: &TxnOutcome) -> usize {
-    let TxnOutcome::Read { vote, .. } = outcome else { return 0 };
+    let (TxnOutcome::Read { vote, .. } | TxnOutcome::Scanned { vote, .. }) = outcome else { return 0 };
     (vote.then.read_bytes + vote.otherwise.read_bytes) as usize
 }
 

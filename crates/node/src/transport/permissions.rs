@@ -184,6 +184,10 @@ fn txn_command_needs<E>(command: &TxnCommand, need: &mut impl FnMut(Permission<'
             }
             txn_needs(&part.steps, [anchor], need)
         }
+        TxnCommand::Claim { prepare: Prepare { id: _, anchor, timeout_ms: _, part }, idempotency: _ } => {
+            needs_any_write(anchor, part.keys(), need)?;
+            txn_needs(&part.steps, [anchor], need)
+        }
         TxnCommand::Commit { commit } => {
             let Commit { id: _, anchor, idempotency, part, prepared, revision: _, vote: _ } = commit;
             if is_far_ahead || idempotency.is_some() {

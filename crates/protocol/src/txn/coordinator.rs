@@ -4,7 +4,7 @@
 //! read-only:  read all parts --> validate all parts --> done         (one part needs no validation)
 //!                  | locked          | locked or changed
 //!                  v                 v
-//! otherwise:  prepare all parts but the last --> commit the last part --> done
+//! otherwise:  prepare the other parts --> commit the anchor's part --> done
 //!                  ^                                 | aborted, cut or stale
 //!                  '------- release; new ID ---------'
 //! ```
@@ -14,13 +14,18 @@
 //! - The coordinator releases intents, or starts a new attempt, only if no `Commit` of the attempt can succeed.
 //! - An attempt waits for a key only while all keys that it holds come earlier on the ring. The first attempt prepares
 //!   its parts in parallel and therefore does not wait. After a conflict, parts are prepared in ring order.
+//!   The only exception, a moved [`anchor`], waits for a bounded time.
+//!
+//! A transaction with range conditions prepares all parts, and reads the contents of its ranges under their locks.
 
+mod anchor;
 mod binding;
+mod parts;
 
 use super::{
-    Action, Branch, Call, Commit, INTENT_TIMEOUT, InvalidTransaction, MAX_INTENT_TIMEOUT, MAX_LOCK_WAIT, OpError,
-    OpResult, Part, Prepare, ReadPart, ReadPurpose, StepKind, Transaction, TxnCommand, TxnId, TxnOutcome, TxnRequest,
-    Verdict, Vote,
+    Action, Branch, Call, Commit, Contention, Contents, INTENT_TIMEOUT, InvalidTransaction, MAX_INTENT_TIMEOUT,
+    MAX_LOCK_WAIT, MAX_STEPS, OpError, OpResult, Part, Prepare, ReadPart, ReadPurpose, StepKind, Transaction,
+    TxnCommand, TxnId, TxnOutcome, TxnRequest, Verdict, Vote,
 };
 use crate::command::Idempotency;
 use crate::planted::{self, Bug, OrBug};
@@ -30,11 +35,16 @@ use crate::time::Instant;
 use crate::types::{GroupId, Version};
 use binding::Binder;
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of requests that one transaction has in flight.
 const MAX_PARALLEL: usize = 16;
+
+/// The offset that keeps the token of an empty part apart from that of the next part.
+const EMPTY_PART_TOKENS: usize = 1 << 15;
 
 /// The delay before a request is repeated after its wait for a lock has ended, or after a group was full.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -52,6 +62,14 @@ pub trait Routes {
     /// Returns how long intents must last, given the distance of the owner of `key`.
     fn intent_timeout(&self, _key: &Key) -> Duration {
         INTENT_TIMEOUT
+    }
+    /// Returns the key at which the range of the owner of `key` probably ends, if it ends at a key.
+    fn owner_end(&self, _key: &Key) -> Option<Key> {
+        None
+    }
+    /// Returns the client's contended keys. Without them, the anchor moves only to follow an earlier request.
+    fn contention(&self) -> Option<Arc<Contention>> {
+        None
     }
 }
 
@@ -93,7 +111,9 @@ pub enum TxnFailure {
     SessionNotFound,
     /// Binding the keys would exceed a limit.
     SessionLimit(SessionLimit),
-    /// A group does not support transactions or sessions yet.
+    /// A range covers too many groups, or the ranges hold too many bytes.
+    RangesTooLarge,
+    /// A group does not support a feature of the transaction yet.
     Unsupported,
     /// The I/O layer gave up on the last reported call, or the reply made no sense.
     Undelivered,
@@ -125,9 +145,13 @@ enum Progress {
 /// The state of one part.
 #[derive(Clone, Debug)]
 struct Participant {
-    /// The part's steps. Its calls carry `steps.start` as their token, which matches each result to the part.
+    /// The part's steps. Only the deciding part can be empty.
     steps: Range<usize>,
+    /// True if the `Commit` carries this part.
+    decides: bool,
     progress: Progress,
+    /// The time of the last call.
+    sent: Instant,
     /// True if the current attempt may have left intents on the part's keys.
     may_be_locked: bool,
     /// True if the part's group has replied recently.
@@ -138,8 +162,27 @@ struct Participant {
 
 impl Participant {
     const fn new(steps: Range<usize>, is_responsive: bool) -> Self {
-        Self { steps, progress: Progress::Idle, may_be_locked: false, is_responsive, digest: 0 }
+        let (progress, sent) = (Progress::Idle, Instant(0));
+        Self { steps, decides: false, progress, sent, may_be_locked: false, is_responsive, digest: 0 }
     }
+
+    /// Returns the token of the part's calls, which matches each result to the part.
+    fn token(&self) -> u64 {
+        (self.steps.start + if self.steps.is_empty() { EMPTY_PART_TOKENS } else { 0 }) as u64
+    }
+}
+
+/// A change of the parts. It waits for the next attempt, because no call may be in flight.
+#[derive(Clone, Debug)]
+enum Replan {
+    /// A group ends at this key.
+    Divide(Key),
+    /// The anchor must be this key.
+    Anchor(Key),
+    /// A conflict may have made another part the hottest.
+    Choose,
+    /// The attempt has waited out of order for too long.
+    Order,
 }
 
 /// Runs one transaction. After [`Self::new`] and after every [`Self::on_delivery`], including the last, the caller
@@ -147,6 +190,8 @@ impl Participant {
 #[derive(Debug)]
 pub struct Coordinator {
     whole: Part,
+    /// The last key or start of a range, which has the record of the idempotency key.
+    home: Key,
     anchor: Key,
     idempotency: Option<Idempotency>,
     binder: Option<Box<Binder>>,
@@ -163,7 +208,14 @@ pub struct Coordinator {
     intent_timeout: Duration,
     /// The deadline for lock waits. It leaves time for a definite answer before the transaction's timeout.
     wait_until: Instant,
+    /// The shortest time that a call has taken.
+    round_trip: Option<Duration>,
+    /// The client's contended keys, as long as the anchor may follow them.
+    contention: Option<Arc<Contention>>,
+    replans: Vec<Replan>,
     vote: Vote,
+    /// The contents that this attempt has found in its ranges, by the index of their condition.
+    found: BTreeMap<u16, Contents>,
     prepared_revision: Version,
     next_delay: Duration,
     calls: Vec<Call>,
@@ -204,39 +256,36 @@ impl Coordinator {
         let binder = transaction.session().map(|session| Binder::new(session, binding, now));
         let whole = Part::whole(transaction);
         let anchor = whole.steps.last().ok_or(InvalidTransaction::Empty)?.key.clone();
-        let (mut participants, mut last_owner) = (Vec::<Participant>::new(), None);
-        for steps in whole.steps.chunk_by(|a, b| a.key == b.key) {
-            let (owner, start) = (routes.owner(&steps[0].key), participants.last().map_or(0, |last| last.steps.end));
-            match participants.last_mut() {
-                Some(last) if owner == last_owner => last.steps.end += steps.len(),
-                Some(_) | None => {
-                    participants.push(Participant::new(start..start + steps.len(), routes.is_responsive(&steps[0].key)))
-                }
-            }
-            last_owner = owner;
-        }
-        // A transaction with one part leaves no intents.
-        let parts = participants.iter().filter(|_| participants.len() > 1);
-        let intent_timeout = parts.map(|part| routes.intent_timeout(&whole.steps[part.steps.start].key)).max();
+        let reads_first = is_read_only && !whole.has_ranges();
         let mut coordinator = Self {
             whole,
+            home: anchor.clone(),
             anchor,
             idempotency,
             binder,
             is_read_only,
-            is_ordered: participants.len() <= 2,
-            participants,
+            is_ordered: true,
+            participants: Vec::new(),
             id,
-            phase: if is_read_only { Phase::Read } else { Phase::Bind },
+            phase: if reads_first { Phase::Read } else { Phase::Bind },
             must_restart: false,
             in_doubt: false,
-            intent_timeout: intent_timeout.unwrap_or(INTENT_TIMEOUT).min(MAX_INTENT_TIMEOUT),
+            intent_timeout: INTENT_TIMEOUT,
             wait_until: now.after(timeout / 5 * 4),
+            round_trip: None,
+            contention: None,
+            replans: Vec::new(),
             vote: Vote::default(),
+            found: BTreeMap::new(),
             prepared_revision: Version(0),
             next_delay: Duration::ZERO,
             calls: Vec::new(),
         };
+        coordinator.plan_parts(routes);
+        coordinator.is_ordered = coordinator.parts() <= 2;
+        if coordinator.parts() > 1 {
+            coordinator.plan_anchor(routes.contention());
+        }
         coordinator.send_next(now);
         Ok(coordinator)
     }
@@ -261,9 +310,12 @@ impl Coordinator {
     /// Handles the result of a call. Returns the transaction's result once it has ended; calls that are then still in
     /// flight must not be reported.
     pub fn on_delivery(&mut self, token: u64, delivery: Delivery, now: Instant) -> Option<Ending> {
-        let is_sender = |it: &Participant| it.steps.start as u64 == token && it.progress == Progress::Sent;
+        let is_sender = |it: &Participant| it.token() == token && it.progress == Progress::Sent;
         let at = self.participants.iter().position(is_sender)?;
         self.participants[at].progress = Progress::Idle;
+        if self.phase == Phase::Prepare {
+            self.note_round_trip(at, now);
+        }
         self.in_doubt |= self.phase == Phase::Commit && delivery.in_doubt && !self.is_read_only;
         let handled = match delivery.outcome {
             Some(outcome) => self.on_outcome(at, outcome, now),
@@ -281,6 +333,9 @@ impl Coordinator {
 
     fn on_outcome(&mut self, at: usize, outcome: TxnOutcome, now: Instant) -> Result<Option<TxnResult>, TxnFailure> {
         match (self.phase, outcome) {
+            (Phase::Prepare, TxnOutcome::Unsupported) if self.claims(at) => {
+                self.replan(Replan::Anchor(self.home.clone()))
+            }
             (_, TxnOutcome::Unsupported) => return Err(TxnFailure::Unsupported),
             (Phase::Bind, outcome) => self.on_bind_outcome(&outcome, now)?,
             (Phase::Read | Phase::Prepare, TxnOutcome::Read { digest, vote, .. }) => {
@@ -293,13 +348,14 @@ impl Coordinator {
             }
             (Phase::Probe, TxnOutcome::Read { revision, .. }) => {
                 self.participants[at].is_responsive = true;
-                if at + 1 == self.parts() {
+                if self.participants[at].decides {
                     self.id.revision = revision;
                 }
             }
             (Phase::Prepare, TxnOutcome::Prepared { revision, vote }) => {
                 self.prepared_revision = self.prepared_revision.max(revision);
-                if vote.then.lacks_rows() || vote.otherwise.lacks_rows() {
+                let has_ranges = self.steps(at).iter().any(|step| step.span().is_some());
+                if has_ranges || vote.then.lacks_rows() || vote.otherwise.lacks_rows() {
                     // The read repeats the vote, but cannot check permits.
                     self.vote.merge(vote.errors());
                     self.read(at, ReadPurpose::Prepared);
@@ -309,10 +365,25 @@ impl Coordinator {
             }
             (Phase::Read | Phase::Validate | Phase::Prepare, TxnOutcome::Cut { at: steps }) => {
                 self.must_restart |= self.phase == Phase::Validate;
-                self.cut(at, steps)?;
+                self.on_cut(at, steps)?;
             }
+            (Phase::Prepare, TxnOutcome::Scanned { ranges, vote }) => {
+                ranges.into_iter().for_each(|(index, contents)| self.found.entry(index).or_default().merge(contents));
+                self.count_vote(at, *vote);
+            }
+            (Phase::Prepare, TxnOutcome::RangesTooLarge) => return Err(TxnFailure::RangesTooLarge),
+            (Phase::Prepare, TxnOutcome::Divide { at: boundary }) => self.replan(Replan::Divide(boundary)),
+            (Phase::Prepare, TxnOutcome::Anchored { anchor }) => self.replan(Replan::Anchor(anchor)),
             (Phase::Read | Phase::Validate, TxnOutcome::Blocked) => self.restart_in_order(),
-            (Phase::Prepare, TxnOutcome::Blocked) if !self.is_ordered || self.must_restart => self.restart_in_order(),
+            (Phase::Prepare, TxnOutcome::Blocked) if !self.is_ordered || self.must_restart => {
+                self.note_conflict(at);
+                self.replan(Replan::Choose);
+                self.restart_in_order();
+            }
+            // In doubt, the locks must stay. Their timeout then ends any cycle.
+            (Phase::Prepare | Phase::Commit, TxnOutcome::Blocked) if self.patience().is_some() && !self.in_doubt => {
+                self.replan(Replan::Order)
+            }
             (Phase::Prepare | Phase::Commit, TxnOutcome::Blocked) => self.retry_or(TxnFailure::Conflict, now)?,
             (Phase::Prepare | Phase::Commit, TxnOutcome::Full) => self.retry_or(TxnFailure::Full, now)?,
             (Phase::Commit, outcome) => return self.on_commit_outcome(at, outcome),
@@ -323,6 +394,7 @@ impl Coordinator {
 
     fn on_commit_outcome(&mut self, at: usize, outcome: TxnOutcome) -> Result<Option<TxnResult>, TxnFailure> {
         // A recorded outcome also answers every other send of the same `Commit`.
+        self.contention = None;
         let was_in_doubt = std::mem::take(&mut self.in_doubt).or_bug(Bug::StaleCommitRepeated, || false);
         match outcome {
             TxnOutcome::Decided { verdict } if verdict.is_permit_revoked() => {
@@ -331,7 +403,8 @@ impl Coordinator {
             TxnOutcome::Decided { verdict } => return self.on_verdict(&verdict).map(Some),
             TxnOutcome::IdempotencyMismatch => return Err(TxnFailure::IdempotencyMismatch),
             TxnOutcome::Aborted => self.intent_timeout = (2 * self.intent_timeout).min(MAX_INTENT_TIMEOUT),
-            TxnOutcome::Cut { at: steps } => self.cut(at, steps)?,
+            TxnOutcome::Cut { at: steps } => self.on_cut(at, steps)?,
+            TxnOutcome::Anchored { anchor } => self.replan(Replan::Anchor(anchor)),
             TxnOutcome::Stale { revision } if !was_in_doubt => {
                 if planted::on(Bug::CommitRenewedWithoutIntents) {
                     self.id = TxnId { sequence: self.id.sequence + 1, revision, ..self.id };
@@ -378,7 +451,11 @@ impl Coordinator {
                 return Some(Err(TxnFailure::Conflict));
             }
             self.release();
+            if let Err(failure) = self.apply_replans() {
+                return Some(Err(failure));
+            }
             self.id.sequence += 1;
+            self.found.clear();
             (self.vote, self.prepared_revision, self.must_restart) = (Vote::default(), Version(0), false);
             self.enter(Phase::Bind);
         } else if self.count(Progress::Done) == self.parts() {
@@ -389,6 +466,23 @@ impl Coordinator {
         }
         self.send_next(now);
         None
+    }
+
+    fn replan(&mut self, change: Replan) {
+        self.replans.push(change);
+        self.must_restart = true;
+    }
+
+    fn apply_replans(&mut self) -> Result<(), TxnFailure> {
+        for change in std::mem::take(&mut self.replans) {
+            match change {
+                Replan::Divide(boundary) => self.divide(&boundary)?,
+                Replan::Anchor(anchor) => self.adopt_anchor(&anchor)?,
+                Replan::Choose => self.choose_anchor(),
+                Replan::Order => self.restore_order(),
+            }
+        }
+        Ok(())
     }
 
     fn finish_reading(&mut self) -> Ending {
@@ -403,7 +497,7 @@ impl Coordinator {
     }
 
     fn send_next(&mut self, now: Instant) {
-        let last = self.parts() - 1;
+        let (last, deciding) = (self.parts() - 1, self.deciding());
         if self.phase == Phase::Bind {
             self.skip_bind(now);
         }
@@ -414,18 +508,20 @@ impl Coordinator {
             self.phase = Phase::Commit;
         }
         let (candidates, parallel) = match self.phase {
-            Phase::Read | Phase::Validate | Phase::Probe => (0..last + 1, MAX_PARALLEL),
-            Phase::Prepare => (0..last, if self.is_ordered { 1 } else { MAX_PARALLEL }),
-            Phase::Bind | Phase::Commit => (last..last + 1, 1),
+            Phase::Prepare if self.is_ordered => (0..last + 1, 1),
+            Phase::Read | Phase::Validate | Phase::Probe | Phase::Prepare => (0..last + 1, MAX_PARALLEL),
+            Phase::Bind | Phase::Commit => (deciding..deciding + 1, 1),
         };
-        let wait = self.wait_until.since(now).min(MAX_LOCK_WAIT);
+        let wait = self.wait_until.since(now).min(MAX_LOCK_WAIT).min(self.patience().unwrap_or(MAX_LOCK_WAIT));
         let mut in_flight = self.count(Progress::Sent);
         for at in candidates {
-            let is_skipped = self.phase == Phase::Probe && !self.needs_probe(at);
+            let is_skipped =
+                self.phase == Phase::Probe && !self.needs_probe(at) || self.phase == Phase::Prepare && at == deciding;
             if is_skipped || in_flight >= parallel || self.participants[at].progress != Progress::Idle {
                 continue;
             }
             in_flight += 1;
+            self.participants[at].sent = now;
             match self.phase {
                 Phase::Read => self.read(at, ReadPurpose::Optimistic),
                 Phase::Validate | Phase::Probe => self.read(at, ReadPurpose::Validate),
@@ -437,7 +533,7 @@ impl Coordinator {
     }
 
     fn needs_probe(&self, at: usize) -> bool {
-        let may_hold_locks = at > 0 || !self.is_ordered;
+        let may_hold_locks = at > 0 || !self.is_ordered || self.participants[at].decides;
         may_hold_locks && !self.participants[at].is_responsive
     }
 
@@ -457,26 +553,53 @@ impl Coordinator {
         let timeout_ms = self.intent_timeout.as_millis() as u32;
         let prepare = Prepare { id: self.id, anchor: self.anchor.clone(), timeout_ms, part: self.part(at) };
         self.participants[at].may_be_locked = true;
-        self.send(at, Call::command(None, &TxnCommand::Prepare { prepare }, wait));
+        let command = match self.idempotency.clone().filter(|_| self.claims(at)) {
+            Some(idempotency) => TxnCommand::Claim { prepare, idempotency },
+            None => TxnCommand::Prepare { prepare },
+        };
+        self.send(at, Call::command(None, &command, wait));
+    }
+
+    /// Returns true if the `Prepare` of this part must record a moved anchor.
+    fn claims(&self, at: usize) -> bool {
+        let is_home = self.participants[at].steps.end == self.whole.steps.len();
+        (self.idempotency.is_some() && is_home && self.is_moved()).or_bug(Bug::MovedAnchorNotClaimed, || false)
     }
 
     fn commit(&mut self, at: usize, wait: Duration) {
+        let changed = self.whole.steps.iter().filter_map(|step| {
+            let is_changed = self.found.get(&step.index) != Some(&step.range()?.1);
+            is_changed.or_bug(Bug::RangeNotCompared, || false).then_some(step.index)
+        });
+        self.vote.failed = changed.chain(self.vote.failed).min();
         let commit = Commit {
             id: self.id,
             anchor: self.anchor.clone(),
-            idempotency: self.idempotency.clone(),
+            idempotency: self.committed_idempotency(),
             part: self.part(at),
-            prepared: (0..at).map(|at| self.keys(at)).collect(),
+            prepared: self.prepared_keys(),
             revision: self.prepared_revision.or_bug(Bug::VersionBelowIntents, || Version(0)),
             vote: self.vote.without_reads(),
         };
         self.send(at, Call::command(None, &TxnCommand::Commit { commit }, wait));
     }
 
+    /// Returns the keys that the anchor's group must resolve. If the pieces of ranges exceed the limit on steps, their
+    /// shared locks are left to time out.
+    fn prepared_keys(&self) -> Vec<Vec<Key>> {
+        let fits = self.whole.steps.len() <= MAX_STEPS;
+        let parts = (0..self.parts()).filter(|at| !self.participants[*at].decides).map(|at| {
+            let keys = self.steps(at).chunk_by(|a, b| a.key == b.key);
+            let listed = keys.filter(|steps| fits || steps.iter().any(|step| step.span().is_none()));
+            listed.map(|steps| steps[0].key.clone()).collect::<Vec<_>>()
+        });
+        parts.filter(|keys| !keys.is_empty()).collect()
+    }
+
     fn send(&mut self, at: usize, call: Call) {
         let participant = &mut self.participants[at];
         participant.progress = Progress::Sent;
-        let (token, delay) = (Some(participant.steps.start as u64), std::mem::take(&mut self.next_delay));
+        let (token, delay) = (Some(participant.token()), std::mem::take(&mut self.next_delay));
         self.calls.push(Call { token, delay, ..call });
     }
 
@@ -484,22 +607,21 @@ impl Coordinator {
     fn release(&mut self) {
         for at in 0..self.parts() {
             if std::mem::take(&mut self.participants[at].may_be_locked) {
-                let release = TxnCommand::Resolve { id: self.id, decision: None, keys: self.keys(at) };
+                let keys = self.step_keys(at).cloned().collect();
+                let release = TxnCommand::Resolve { id: self.id, decision: None, keys };
                 self.calls.push(Call::command(None, &release, Duration::ZERO));
             }
         }
     }
 
     /// Cuts a part in two after `steps` steps. Only the part of a `Commit` may become empty.
-    fn cut(&mut self, at: usize, steps: u16) -> Result<(), TxnFailure> {
-        let first = &mut self.participants[at];
+    fn on_cut(&mut self, at: usize, steps: u16) -> Result<(), TxnFailure> {
+        let first = &self.participants[at];
         let (middle, end) = (first.steps.start + usize::from(steps), first.steps.end);
         if steps == 0 || middle > end || middle == end && self.phase != Phase::Commit {
             return Err(TxnFailure::Undelivered);
         }
-        first.steps.end = middle;
-        let second = Participant { steps: middle..end, ..*first };
-        self.participants.insert(at + 1, second);
+        self.cut(at, middle);
         Ok(())
     }
 
@@ -524,15 +646,6 @@ impl Coordinator {
 
     fn count(&self, progress: Progress) -> usize {
         self.participants.iter().filter(|participant| participant.progress == progress).count()
-    }
-
-    fn part(&self, at: usize) -> Part {
-        Part { steps: self.whole.steps[self.participants[at].steps.clone()].to_vec() }
-    }
-
-    fn keys(&self, at: usize) -> Vec<Key> {
-        let steps = &self.whole.steps[self.participants[at].steps.clone()];
-        steps.chunk_by(|a, b| a.key == b.key).map(|steps| steps[0].key.clone()).collect()
     }
 
     fn operations(&self, wanted: Branch) -> impl Iterator<Item = (u16, &Action)> {

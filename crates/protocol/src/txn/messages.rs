@@ -1,6 +1,6 @@
 //! The requests of the transaction protocol, and their outcomes.
 
-use super::{Action, Branch, MAX_STEPS, OpError, OpErrorKind, OpResult, Part, Vote};
+use super::{Action, Branch, Contents, MAX_STEPS, OpError, OpErrorKind, OpResult, Part, Vote};
 use crate::attributes::Lifetime;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::{Idempotency, LaneUse, MAX_IDEMPOTENCY_KEY_BYTES};
@@ -28,7 +28,7 @@ const STEP_BYTES: usize = 32;
 /// The ID of one attempt of a transaction. The anchor's group deduplicates the attempt's `Commit` under this ID.
 pub type TxnId = LaneUse;
 
-/// Locks all keys of a part or none of them, and evaluates the part.
+/// Locks all keys and ranges of a part or none of them, and evaluates the part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prepare {
     /// The attempt.
@@ -43,12 +43,12 @@ pub struct Prepare {
 
 codec_struct!(Prepare { id, anchor, timeout_ms, part });
 
-/// Decides a transaction at the anchor's group, and executes the last part.
+/// Decides a transaction at the anchor's group, and executes the anchor's part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Commit {
     /// The attempt.
     pub id: TxnId,
-    /// The transaction's last key in ring order.
+    /// The key whose owner decides the attempt. No step of `part` follows it on the ring.
     pub anchor: Key,
     /// The user's idempotency key.
     pub idempotency: Option<Idempotency>,
@@ -114,6 +114,14 @@ pub enum TxnCommand {
         /// The command.
         command: SessionCommand,
     },
+    /// A `Prepare` of the transaction's last key, the *home*, for an attempt with another anchor. It also records that
+    /// anchor under the idempotency key, so that all retries decide there.
+    Claim {
+        /// The request. Its part ends with the home.
+        prepare: Prepare,
+        /// The user's idempotency key.
+        idempotency: Idempotency,
+    },
 }
 
 // An encoded `Command` begins with 0 or 1, so both types can share an entry.
@@ -124,6 +132,7 @@ codec_enum!(TxnCommand {
     19 => Abort { id, anchor },
     20 => Forget { records },
     21 => Session { command },
+    22 => Claim { prepare, idempotency },
 });
 
 impl TxnCommand {
@@ -146,7 +155,7 @@ impl TxnCommand {
     #[must_use]
     pub fn routing_key(&self) -> Option<Key> {
         let key = match self {
-            Self::Prepare { prepare } => prepare.part.keys().next(),
+            Self::Prepare { prepare } | Self::Claim { prepare, .. } => prepare.part.keys().next(),
             Self::Commit { commit: Commit { anchor, .. } } | Self::Abort { anchor, .. } => Some(anchor),
             Self::Resolve { keys, .. } => keys.first(),
             Self::Forget { records } => records.first().map(|(anchor, _)| anchor),
@@ -155,13 +164,24 @@ impl TxnCommand {
         key.cloned()
     }
 
-    /// Returns the steps of a `Prepare` or `Commit`.
+    /// Returns the request of a `Prepare` or `Claim`.
+    #[must_use]
+    pub const fn prepare(&self) -> Option<&Prepare> {
+        if let Self::Prepare { prepare } | Self::Claim { prepare, .. } = self { Some(prepare) } else { None }
+    }
+
+    /// Returns true for a `Claim`, and for a command with range conditions. They need feature level 10.
+    #[must_use]
+    pub fn claims_or_has_ranges(&self) -> bool {
+        matches!(self, Self::Claim { .. }) || self.part().is_some_and(Part::has_ranges)
+    }
+
+    /// Returns the steps of a `Prepare`, `Claim` or `Commit`.
     #[must_use]
     pub const fn part(&self) -> Option<&Part> {
         match self {
-            Self::Prepare { prepare: Prepare { part, .. } } | Self::Commit { commit: Commit { part, .. } } => {
-                Some(part)
-            }
+            Self::Prepare { prepare } | Self::Claim { prepare, .. } => Some(&prepare.part),
+            Self::Commit { commit } => Some(&commit.part),
             Self::Resolve { .. } | Self::Abort { .. } | Self::Forget { .. } | Self::Session { .. } => None,
         }
     }
@@ -172,7 +192,9 @@ impl TxnCommand {
         let is_valid = |id: &TxnId| id.sequence > 0;
         let fits = |keys: usize| (1..=MAX_STEPS).contains(&keys);
         match self {
-            Self::Prepare { prepare: Prepare { id, part, .. } } => {
+            Self::Claim { idempotency, .. } if idempotency.key.len() > MAX_IDEMPOTENCY_KEY_BYTES => false,
+            Self::Prepare { prepare } | Self::Claim { prepare, .. } => {
+                let Prepare { id, part, .. } = prepare;
                 is_valid(id) && fits(part.steps.len()) && part.is_well_formed()
             }
             Self::Commit { commit: Commit { id, idempotency, part, prepared, vote, .. } } => {
@@ -184,6 +206,7 @@ impl TxnCommand {
                     && results().count() <= MAX_STEPS
                     && results().all(|(_, result)| !result.is_read())
                     && part.is_well_formed()
+                    && !part.has_ranges()
             }
             Self::Resolve { keys, .. } => fits(keys.len()),
             Self::Abort { id, .. } => is_valid(id),
@@ -196,7 +219,8 @@ impl TxnCommand {
     #[must_use]
     pub fn highest_revision(&self) -> Version {
         match self {
-            Self::Prepare { prepare: Prepare { id, .. } } | Self::Abort { id, .. } => id.revision,
+            Self::Prepare { prepare } | Self::Claim { prepare, .. } => prepare.id.revision,
+            Self::Abort { id, .. } => id.revision,
             Self::Commit { commit } => commit.id.revision.max(commit.revision),
             Self::Resolve { decision: Some(decision), .. } => decision.version,
             Self::Resolve { decision: None, .. } | Self::Forget { .. } => Version(0),
@@ -230,6 +254,7 @@ impl TxnCommand {
     pub fn may_set_deadline(&self) -> bool {
         match self {
             Self::Commit { commit } => commit.idempotency.is_some() || self.keys_with_ttl() > 0,
+            Self::Claim { .. } => true,
             Self::Resolve { decision, .. } => decision.is_some(),
             Self::Session { command } => {
                 matches!(
@@ -243,7 +268,8 @@ impl TxnCommand {
 
     /// Returns true if the command may unbind the key of an ended session, which can start the key's time to live.
     pub const fn may_end_binding(&self) -> bool {
-        matches!(self, Self::Prepare { .. } | Self::Session { command: SessionCommand::Revoke { has_ended: true, .. } })
+        self.prepare().is_some()
+            || matches!(self, Self::Session { command: SessionCommand::Revoke { has_ended: true, .. } })
     }
 
     /// Returns the keys whose values the command may change. A `Prepare` deletes or unbinds overdue keys.
@@ -265,7 +291,8 @@ pub enum ReadPurpose {
     Optimistic,
     /// A read-only transaction checks that the part is unchanged. The outcome has only a digest.
     Validate,
-    /// The transaction has prepared the part, and fetches the rows that did not fit into the vote. Locks are ignored.
+    /// The transaction has prepared the part, and fetches its ranges' contents or the rows that did not fit into the
+    /// vote. Locks are ignored.
     Prepared,
 }
 
@@ -411,7 +438,7 @@ pub enum TxnOutcome {
     Unsupported,
     /// A `Resolve` or `Forget` was applied.
     Resolved {
-        /// The keys of a `Resolve` that the group does not serve.
+        /// The keys of a `Resolve` that the group does not serve, and the starts of the rests of divided ranges.
         remaining: Vec<Key>,
     },
     /// An `Abort` was applied.
@@ -423,6 +450,25 @@ pub enum TxnOutcome {
     Session {
         /// The command's outcome.
         outcome: SessionOutcome,
+    },
+    /// A read has evaluated a part with range conditions.
+    Scanned {
+        /// The contents of each range, by the index of its condition. Counting stops above the expected number of keys.
+        ranges: Vec<(u16, Contents)>,
+        /// The part's vote, in which the range conditions hold.
+        vote: Box<Vote>,
+    },
+    /// The ranges of a read hold more than [`super::MAX_RANGE_BYTES`].
+    RangesTooLarge,
+    /// Like `Cut`, for a part with range conditions.
+    Divide {
+        /// The first key of the part, or within its ranges, that the group does not serve.
+        at: Key,
+    },
+    /// The idempotency key belongs to another anchor. Nothing changed. Recorded.
+    Anchored {
+        /// The anchor that the next attempt must use.
+        anchor: Key,
     },
 }
 
@@ -442,9 +488,16 @@ codec_enum!(TxnOutcome {
     43 => Resolved { remaining },
     44 => Settled { decision },
     45 => Session { outcome },
+    46 => Scanned { ranges, vote },
+    47 => RangesTooLarge,
+    48 => Divide { at },
+    49 => Anchored { anchor },
 });
 
 impl TxnOutcome {
+    /// The first wire version whose clients can decode [`Self::Anchored`].
+    pub const ANCHORED_SINCE: u16 = 12;
+
     /// Returns true if an encoded outcome has this type, and false if it is a [`crate::command::Outcome`].
     pub(crate) fn is_encoded_in(outcome: &[u8]) -> bool {
         outcome.first().is_some_and(|tag| *tag >= 32)

@@ -1,10 +1,12 @@
 //! The share of a transaction that one request carries to one group.
 
-use super::{Action, Branch, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction};
+use super::transaction::check_ranges;
+use super::{Action, Branch, Contents, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Span, Test, Transaction};
 use crate::attributes::MAX_META_BYTES;
 use crate::ring::Key;
 use crate::{codec_enum, codec_struct};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 
 /// A condition or an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,6 +45,18 @@ impl Step {
     #[must_use]
     pub const fn action(&self) -> Option<&Action> {
         if let StepKind::Do { action, .. } = &self.kind { Some(action) } else { None }
+    }
+
+    /// Returns the span and the expected contents of a range condition.
+    #[must_use]
+    pub fn range(&self) -> Option<(Span, Contents)> {
+        if let StepKind::If { test } = &self.kind { test.range(&self.key) } else { None }
+    }
+
+    /// Returns the span of a range condition.
+    #[must_use]
+    pub fn span(&self) -> Option<Span> {
+        self.range().map(|(span, _)| span)
     }
 
     /// Returns the metadata that the step tests or writes.
@@ -106,6 +120,26 @@ impl Part {
         self.steps.iter().filter_map(Step::action)
     }
 
+    /// Returns true if the part has a range condition.
+    #[must_use]
+    pub fn has_ranges(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step.kind, StepKind::If { test: Test::Range { .. } }))
+    }
+
+    /// Returns the disjoint spans that the range conditions cover, in ring order. Each begins at a key of the part.
+    #[must_use]
+    pub fn spans(&self) -> Vec<Span> {
+        let mut spans: Vec<Span> = self.steps.iter().filter_map(Step::span).filter(|it| it.start < it.end).collect();
+        spans.dedup_by(|next, span| {
+            let overlaps = span.contains(&next.start);
+            if overlaps && next.end > span.end {
+                span.end = next.end.clone();
+            }
+            overlaps
+        });
+        spans
+    }
+
     /// Returns true if the part is sorted, respects the limits of a transaction, and writes no key twice in a branch.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
@@ -116,6 +150,15 @@ impl Part {
             && self.steps.iter().filter_map(Step::meta).all(|meta| meta.len() <= MAX_META_BYTES)
             && self.steps.is_sorted_by(|a, b| a.key.ring_cmp(&b.key).is_le())
             && self.by_key().all(writes_once)
+            && self.has_valid_ranges()
+    }
+
+    /// The pieces of a divided range count as one range.
+    fn has_valid_ranges(&self) -> bool {
+        let ranges = || self.steps.iter().filter_map(|step| Some((step.index, step.range()?)));
+        let distinct: BTreeMap<u16, (Span, Contents)> = ranges().collect();
+        ranges().all(|(index, (span, contents))| span.is_valid() && distinct[&index].1 == contents)
+            && check_ranges(distinct.into_values()).is_ok()
     }
 }
 

@@ -1,5 +1,6 @@
 //! A transaction as its caller states it, and the limits that it must respect.
 
+use super::{Contents, MAX_RANGE_BYTES, MAX_RANGE_GROUPS, MAX_RANGE_KEYS, MAX_RANGES, Span};
 use crate::attributes::{Lifetime, MAX_META_BYTES, OnEnd};
 use crate::codec::Encode;
 use crate::command::{Idempotency, MAX_IDEMPOTENCY_KEY_BYTES};
@@ -20,7 +21,7 @@ pub const MAX_ADDS: usize = 128;
 /// The maximum size of a transaction's keys and values in bytes. The values that it reads have the same limit.
 pub const MAX_TRANSACTION_BYTES: usize = 4 << 20;
 
-/// A condition on one key.
+/// A condition on one key, or on the range that begins at it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Test {
     /// The key exists with this version.
@@ -53,6 +54,13 @@ pub enum Test {
         /// The expected metadata.
         meta: Bytes,
     },
+    /// The keys from this one up to `end` have these contents. [`super::Seen`] creates such conditions.
+    Range {
+        /// The exclusive upper bound.
+        end: Key,
+        /// The expected contents. Each piece of a divided range has those of the whole range.
+        contents: Contents,
+    },
 }
 
 codec_enum!(Test {
@@ -62,11 +70,25 @@ codec_enum!(Test {
     4 => AtLeast { bound },
     5 => AtMost { bound },
     6 => Meta { meta },
+    7 => Range { end, contents },
 });
 
 impl Test {
-    pub(super) fn value_bytes(&self) -> usize {
-        if let Self::Value { value } | Self::Meta { meta: value } = self { value.len() } else { 0 }
+    /// Returns the size of the value, metadata or upper bound that the condition carries.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        match self {
+            Self::Value { value } | Self::Meta { meta: value } => value.len(),
+            Self::Range { end, .. } => end.bytes().len(),
+            Self::Version { .. } | Self::Exists { .. } | Self::AtLeast { .. } | Self::AtMost { .. } => 0,
+        }
+    }
+
+    /// Returns the span and the expected contents, if this is a condition on the range that begins at `key`.
+    #[must_use]
+    pub fn range(&self, key: &Key) -> Option<(Span, Contents)> {
+        let Self::Range { end, contents } = self else { return None };
+        Some((Span { start: key.clone(), end: end.clone() }, *contents))
     }
 
     pub(super) const fn meta(&self) -> Option<&Bytes> {
@@ -249,10 +271,31 @@ pub enum InvalidTransaction {
     /// The metadata of a put or a condition exceeds [`MAX_META_BYTES`].
     #[error("metadata may have at most {MAX_META_BYTES} bytes")]
     MetaTooLong,
+    /// A range condition is not limited to one partition.
+    #[error("a range in a transaction must lie in one partition: give its prefix a slash")]
+    RangeOutsidePartition,
+    /// The range conditions exceed a limit.
+    #[error(
+        "a transaction may have at most {MAX_RANGES} ranges, with {MAX_RANGE_KEYS} keys and {MAX_RANGE_BYTES} bytes of \
+         values, and a range may cover at most {MAX_RANGE_GROUPS} groups; scan less, or read a snapshot"
+    )]
+    RangesTooLarge,
+}
+
+/// Checks the range conditions of a transaction or a part.
+pub(super) fn check_ranges(ranges: impl Iterator<Item = (Span, Contents)>) -> Result<(), InvalidTransaction> {
+    let (mut count, mut keys) = (0, 0);
+    for (span, contents) in ranges {
+        if !span.is_valid() {
+            return Err(InvalidTransaction::RangeOutsidePartition);
+        }
+        (count, keys) = (count + 1, keys + u64::from(contents.keys));
+    }
+    if count > MAX_RANGES || keys > MAX_RANGE_KEYS { Err(InvalidTransaction::RangesTooLarge) } else { Ok(()) }
 }
 
 impl Transaction {
-    /// Returns the last key in ring order. Its group decides the transaction, and records the outcome.
+    /// Returns the last key or start of a range in ring order. Its group has the record of the idempotency key.
     #[doc(hidden)]
     #[must_use]
     pub fn anchor(&self) -> Option<&Key> {
@@ -293,6 +336,7 @@ impl Transaction {
 
     /// Checks the limits, and that no branch writes a key twice.
     pub fn validate(&self) -> Result<(), InvalidTransaction> {
+        check_ranges(self.conditions.iter().filter_map(|(key, test)| test.range(key)))?;
         let adds = self.operations().filter(|(_, action)| matches!(action, Action::Add { .. })).count();
         let mut sessions = self.operations().filter_map(|(_, action)| action.session());
         let has_several_sessions = sessions.next().is_some_and(|first| sessions.any(|other| other != first));

@@ -105,6 +105,8 @@ impl<S: Store> ApplyContext<'_, S> {
         let may_end = has_ended && !self.transactions.conflicts(key, true).or_bug(Bug::CleanupIgnoresLock, || false);
         if may_end {
             self.end_binding(key, current)?;
+        } else if has_ended {
+            self.transactions.note_overdue(key);
         }
         Ok(may_end)
     }

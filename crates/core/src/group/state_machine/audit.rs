@@ -58,12 +58,14 @@ impl<S: Store> StateMachine<S> {
         }
         let stored = TxnTable::load(&self.store, &self.state, &self.tablets)?;
         if stored.intents().ne(self.transactions.intents())
+            || stored.span_locks().ne(self.transactions.span_locks())
             || stored.commit_records().ne(self.transactions.commit_records())
             || sessions(&stored).ne(sessions(&self.transactions))
         {
             return Err(corrupt("the transaction records in memory do not match the store"));
         }
         stored.intents().for_each(|intent| hash.update(&intent.to_bytes()));
+        stored.span_locks().for_each(|lock| hash.update(&lock.to_bytes()));
         stored.commit_records().for_each(|record| hash.update(&record.to_bytes()));
         sessions(&stored).for_each(|session| hash.update(&session));
         for location in tablets.locations() {

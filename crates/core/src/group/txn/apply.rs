@@ -1,8 +1,9 @@
 //! Applies the commands of the transaction protocol.
 
+use super::spans::first_unserved;
 use super::{CommitRecord, Intent, TxnRecord};
 use crate::codec::{Decode, Encode};
-use crate::command::{CommandOutcome, Operation, Outcome};
+use crate::command::{CommandOutcome, Idempotency, Operation, Outcome};
 use crate::group::apply::ApplyContext;
 use crate::group::session::MAX_REWRITTEN_BYTES;
 use crate::group::value::{Extras, NewValue};
@@ -17,6 +18,7 @@ use crate::txn::{
 use crate::types::{MAX_CLOCK, Version};
 use crate::watch::DeleteCause;
 use bytes::Bytes;
+use std::collections::VecDeque;
 
 impl<S: Store> ApplyContext<'_, S> {
     /// Applies an encoded [`TxnCommand`].
@@ -32,12 +34,18 @@ impl<S: Store> ApplyContext<'_, S> {
             return Ok(Outcome::NotOwner.into());
         }
         let outcome = match command {
-            TxnCommand::Prepare { prepare: Prepare { id, .. } } | TxnCommand::Commit { commit: Commit { id, .. } }
+            TxnCommand::Prepare { prepare: Prepare { id, .. } }
+            | TxnCommand::Claim { prepare: Prepare { id, .. }, .. }
+            | TxnCommand::Commit { commit: Commit { id, .. } }
                 if self.is_reserved(&id) =>
             {
                 return Ok(Outcome::Malformed.into());
             }
             TxnCommand::Prepare { prepare } => self.prepare(&prepare)?,
+            TxnCommand::Claim { prepare, idempotency } => match self.claim(&prepare, &idempotency)? {
+                Some(outcome) => outcome,
+                None => return Ok(CommandOutcome::IdempotencyFull),
+            },
             TxnCommand::Commit { commit } => match self.commit(commit)? {
                 Some(outcome) => outcome,
                 None => return Ok(CommandOutcome::IdempotencyFull),
@@ -61,6 +69,11 @@ impl<S: Store> ApplyContext<'_, S> {
 
     fn prepare(&mut self, prepare: &Prepare) -> Result<TxnOutcome, StoreError> {
         let Prepare { id, anchor, timeout_ms, part } = prepare;
+        if part.has_ranges()
+            && let Some(at) = first_unserved(part, |position| self.state.served_until(position))
+        {
+            return Ok(TxnOutcome::Divide { at });
+        }
         if let Some(at) = part.steps.iter().position(|step| !self.serves(&step.key)) {
             if planted::on(Bug::PrepareNotCut) {
                 return self.prepare(&Prepare { part: Part { steps: part.steps[..at].to_vec() }, ..prepare.clone() });
@@ -70,6 +83,11 @@ impl<S: Store> ApplyContext<'_, S> {
         // A repeated `Prepare` keeps its intents and their revisions.
         let is_held = |key| self.transactions.holds(key, *id).or_bug(Bug::OwnIntentBlocks, || false);
         let wanted: Vec<KeySteps<'_>> = part.by_key().filter(|steps| !is_held(steps.key())).collect();
+        let mut spans = part.spans();
+        spans.retain(|span| !is_held(&span.start));
+        if let Some(refusal) = self.refuse_spans(&spans, *id) {
+            return Ok(refusal);
+        }
         let (mut expired, mut rewritten_bytes) = (Vec::new(), self.rewritten_bytes);
         for steps in &wanted {
             // A locked key does not expire. To keep a stream of transactions from extending a key's life, an overdue
@@ -108,7 +126,32 @@ impl<S: Store> ApplyContext<'_, S> {
             let intent = Intent { key, id: *id, anchor, revision, timeout_ms: *timeout_ms, then, otherwise };
             self.insert_txn_record(&TxnRecord::Intent { intent })?;
         }
+        self.lock_spans(spans, *id)?;
         Ok(TxnOutcome::Prepared { revision, vote: Box::new(evaluate(self, part, MAX_INLINE_BYTES)?) })
+    }
+
+    /// Prepares the part of the home, and records the anchor under the idempotency key. Returns `None` if the group has
+    /// no room for that record.
+    fn claim(&mut self, prepare: &Prepare, idempotency: &Idempotency) -> Result<Option<TxnOutcome>, StoreError> {
+        let Some(home) = prepare.part.keys().last().filter(|home| self.serves(home)) else {
+            return self.prepare(prepare).map(Some);
+        };
+        let pointer = TxnOutcome::Anchored { anchor: prepare.anchor.clone() };
+        match self.recorded_transaction(home, idempotency, false)? {
+            None if self.is_idempotency_full()? => return Ok(None),
+            None => {}
+            Some(recorded) if recorded == pointer => {}
+            Some(other @ TxnOutcome::Anchored { .. }) => return Ok(Some(other)),
+            // A `Commit` at the home repeats the recorded outcome.
+            Some(_) => return Ok(Some(TxnOutcome::Anchored { anchor: home.clone() })),
+        }
+        let outcome = self.prepare(prepare)?;
+        if let TxnOutcome::Prepared { revision, .. } = outcome {
+            // The record's time starts anew, because this attempt may be the first to commit.
+            self.forget_idempotent(home, idempotency)?;
+            self.record_idempotent(home, idempotency, revision, CommandOutcome::Txn(pointer))?;
+        }
+        Ok(Some(outcome))
     }
 
     /// Returns the reason to delete or unbind a key whose TTL has passed or whose session has ended.
@@ -155,7 +198,7 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(Some(outcome))
     }
 
-    /// Chooses the branch and executes the last part. This is the commit point of a transaction.
+    /// Chooses the branch and executes the anchor's part. This is the commit point of a transaction.
     fn decide(&mut self, commit: Commit, version: Version) -> Result<TxnOutcome, StoreError> {
         let idempotency = self.scoped_idempotency(&commit);
         let Commit { id, anchor, part, prepared, mut vote, .. } = commit;
@@ -202,9 +245,14 @@ impl<S: Store> ApplyContext<'_, S> {
         }
         self.next_version();
         self.command_keys = keys.len();
-        let (served, remaining): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| self.serves(key));
-        for key in served {
+        let (mut keys, mut remaining) = (VecDeque::from(keys), Vec::new());
+        while let Some(key) = keys.pop_front() {
+            if !self.serves(&key) {
+                remaining.push(key);
+                continue;
+            }
             let Some(intent) = self.transactions.remove_intent(&key, id) else { continue };
+            keys.extend(self.unlock_span(&key, id)?);
             if let Some(decision) = decision
                 && let Some(action) = intent.committed_write(decision)
             {
@@ -267,7 +315,7 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(())
     }
 
-    fn serves(&mut self, key: &Key) -> bool {
+    pub(super) fn serves(&mut self, key: &Key) -> bool {
         self.scratch.record.clear();
         key.put_position(&mut self.scratch.record);
         self.state.serves(&self.scratch.record)
@@ -279,7 +327,7 @@ impl<S: Store> ApplyContext<'_, S> {
         is_blocked.or_bug(Bug::CommitIgnoresIntent, || false)
     }
 
-    fn insert_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
+    pub(super) fn insert_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
         self.locate(&record.key())?;
         let stored = record.stored();
         self.scratch.txn_records.insert(record.store_key(self.scratch.location.tablet), stored.clone());
@@ -288,7 +336,7 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(())
     }
 
-    fn delete_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
+    pub(super) fn delete_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
         self.locate(&record.key())?;
         let at = record.store_key(self.scratch.location.tablet);
         if self.scratch.txn_records.remove(&at).is_none() {

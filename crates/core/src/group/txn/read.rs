@@ -4,6 +4,7 @@
 //! caller checks the read gate before and after, as for any other read.
 
 use super::LockedKeys;
+use super::spans::{first_unserved, read_ranges};
 use crate::group::kv::store_key;
 use crate::group::layout::corrupt;
 use crate::group::records::read_apply_state;
@@ -31,7 +32,7 @@ pub struct PinnedPart<V> {
     is_locked: bool,
 }
 
-impl<V: Read> PinnedPart<V> {
+impl<V: Read + RangeScan> PinnedPart<V> {
     /// Pins the view. The part must be well-formed.
     pub fn pin(store: &impl Store<View = V>, locked: &LockedKeys, request: &ReadPart) -> Self {
         let locked = locked.hold();
@@ -54,6 +55,10 @@ impl<V: Read> PinnedPart<V> {
         let Some(state) = read_apply_state(&self.view, group)?.filter(|_| serves(&request.key)) else {
             return Ok(None);
         };
+        let has_ranges = request.part.has_ranges();
+        if has_ranges && let Some(at) = first_unserved(&request.part, |from| tablets.contiguous_until(from)) {
+            return Ok(Some(TxnOutcome::Divide { at }));
+        }
         let located = request.part.keys().map(|key| store_key(tablets, key));
         let Some((store_keys, locations)) = located.collect::<Option<(Vec<_>, Vec<_>)>>() else {
             let served = request.part.steps.iter().take_while(|step| serves(&step.key));
@@ -78,6 +83,10 @@ impl<V: Read> PinnedPart<V> {
             ReadPurpose::Validate => Vote::default(),
             ReadPurpose::Optimistic | ReadPurpose::Prepared => evaluate(&mut source, &request.part, usize::MAX)?,
         };
+        if has_ranges {
+            let (ranges, vote) = (read_ranges(&self.view, tablets, &request.part)?, Box::new(vote));
+            return Ok(Some(ranges.map_or(TxnOutcome::RangesTooLarge, |ranges| TxnOutcome::Scanned { ranges, vote })));
+        }
         Ok(Some(TxnOutcome::Read { revision: state.revision, digest: digest.digest128(), vote: Box::new(vote) }))
     }
 }

@@ -9,7 +9,7 @@ use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::session::{Details, SessionId};
 use crate::store::StoreError;
-use crate::txn::{Action, Branch, Decision, TxnId};
+use crate::txn::{Action, Branch, Decision, Span, TxnId};
 use crate::types::{TabletId, Version};
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
@@ -70,6 +70,25 @@ impl Intent {
     }
 }
 
+/// A shared lock on a span. The attempt also has an [`Intent`] on the span's start, and both end together.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SpanLock {
+    /// The locked keys. One group serves all of them.
+    pub span: Span,
+    /// The attempt that holds the lock.
+    pub id: TxnId,
+    /// True if a new boundary has divided the lock, so that another one begins at the span's end.
+    pub continues: bool,
+}
+
+codec_struct!(SpanLock { span, id, continues });
+
+impl SpanLock {
+    pub(super) fn weight(&self) -> usize {
+        RECORD_BYTES + self.span.start.bytes().len() + self.span.end.bytes().len()
+    }
+}
+
 /// The proof that an attempt has committed. It exists until all of the attempt's intents are resolved.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommitRecord {
@@ -100,6 +119,7 @@ pub(in crate::group) enum TxnRecord {
     Session { session: SessionRecord },
     Binding { binding: BindingRecord },
     Details { id: SessionId, details: Details },
+    Span { lock: SpanLock },
 }
 
 codec_enum!(TxnRecord {
@@ -108,6 +128,7 @@ codec_enum!(TxnRecord {
     3 => Session { session },
     4 => Binding { binding },
     5 => Details { id, details },
+    6 => Span { lock },
 });
 
 impl TxnRecord {
@@ -131,6 +152,7 @@ impl TxnRecord {
         let weight = match self {
             Self::Intent { intent } => intent.weight(),
             Self::Commit { record } => record.weight(),
+            Self::Span { lock } => lock.weight(),
             Self::Session { .. } | Self::Binding { .. } | Self::Details { .. } => RECORD_BYTES,
         };
         // The fixed fields are much smaller in their encoding than in memory.
@@ -148,6 +170,7 @@ impl TxnRecord {
             Self::Session { session } => session.id.key(),
             Self::Binding { binding } => binding.id.key(),
             Self::Details { id, .. } => id.key(),
+            Self::Span { lock } => lock.span.start.clone(),
         }
     }
 
@@ -164,6 +187,7 @@ impl TxnRecord {
             Self::Session { .. } => 3u8.encode(&mut at),
             Self::Binding { binding } => (4u8, binding.key.clone()).encode(&mut at),
             Self::Details { .. } => 5u8.encode(&mut at),
+            Self::Span { lock } => (6u8, lock.id).encode(&mut at),
         }
         at.freeze()
     }

@@ -1,11 +1,11 @@
 //! The in-memory copy of a group's intents and commit records.
 
-use super::{CommitRecord, Intent, LockedKeys, TxnRecord};
+use super::{CommitRecord, Intent, LockedKeys, SpanLock, SpanTable, TxnRecord};
 use crate::group::Rule;
 use crate::group::layout::{self, Keyspace};
 use crate::group::session::SessionTable;
 use crate::group::{GroupState, TabletMap};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
 use crate::scan::Scan;
 use crate::session::SessionId;
@@ -14,6 +14,7 @@ use crate::txn::{Action, TxnId};
 use crate::types::Version;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// The transaction records of the range that a group serves. A range that is sealed for a transfer is left out, because
@@ -22,6 +23,7 @@ use std::sync::Arc;
 pub struct TxnTable {
     /// Each locked key has one exclusive intent, or any number of shared intents sorted by ID.
     intents: BTreeMap<Key, Vec<Intent>>,
+    spans: SpanTable,
     commit_records: BTreeMap<(TxnId, Key), CommitRecord>,
     intent_bytes: usize,
     commit_record_bytes: usize,
@@ -50,6 +52,11 @@ impl TxnTable {
     /// Iterates over all intents.
     pub fn intents(&self) -> impl Iterator<Item = &Intent> {
         self.intents.values().flatten()
+    }
+
+    /// Iterates over all locks on spans.
+    pub fn span_locks(&self) -> impl Iterator<Item = &SpanLock> {
+        self.spans.iter()
     }
 
     /// Iterates over all commit records.
@@ -89,7 +96,46 @@ impl TxnTable {
 
     /// Returns true if an intent prevents an exclusive or shared use of `key`.
     pub(crate) fn conflicts(&self, key: &Key, is_exclusive: bool) -> bool {
-        if is_exclusive { self.intents.contains_key(key) } else { self.writer(key).is_some() }
+        if !is_exclusive {
+            return self.writer(key).is_some();
+        }
+        self.intents.contains_key(key) || self.spans.covers(key).or_bug(Bug::WriteIgnoresSpan, || false)
+    }
+
+    /// Returns the first key from `from` up to `end` that has an exclusive intent.
+    pub(crate) fn first_written(&self, from: Bound<&Key>, end: &Key) -> Option<&Key> {
+        let mut inside = self.intents.range((from, Bound::Unbounded)).take_while(|(key, _)| *key < end);
+        inside.find(|(_, intents)| intents[0].is_exclusive()).map(|(key, _)| key)
+    }
+
+    /// Returns the first key from `from` up to `end` that spans have kept alive. Replicas differ in these keys, so the
+    /// result must not affect the state machine.
+    pub(crate) fn first_overdue(&self, from: Bound<&Key>, end: &Key) -> Option<&Key> {
+        self.spans.first_overdue(from).filter(|key| *key < end).or_bug(Bug::SpansExtendTtl, || None)
+    }
+
+    /// Notes that a lock has kept a key from expiring, or from ending with its session.
+    pub(in crate::group) fn note_overdue(&mut self, key: &Key) {
+        self.spans.note_overdue(key);
+    }
+
+    /// Notes a write or a delete of `key`.
+    pub(in crate::group) fn note_written(&mut self, key: &Key) {
+        self.changes += u64::from(self.spans.forget_overdue(key));
+    }
+
+    pub(super) fn intent(&self, key: &Key, id: TxnId) -> Option<&Intent> {
+        self.intents.get(key)?.iter().find(|intent| intent.id == id)
+    }
+
+    pub(super) fn span_count(&self) -> usize {
+        self.spans.len()
+    }
+
+    pub(super) fn remove_span_lock(&mut self, start: &Key, id: TxnId) -> Option<SpanLock> {
+        let lock = self.spans.remove(start, id)?;
+        self.intent_bytes -= lock.weight();
+        Some(lock)
     }
 
     pub(crate) fn holds(&self, key: &Key, id: TxnId) -> bool {
@@ -130,6 +176,10 @@ impl TxnTable {
                 self.commit_record_bytes += record.weight();
                 self.latest.push((record.id, record.anchor.clone()));
                 self.commit_records.insert((record.id, record.anchor.clone()), record);
+            }
+            TxnRecord::Span { lock } => {
+                self.intent_bytes += lock.weight();
+                self.spans.insert(lock);
             }
             TxnRecord::Session { session } => self.sessions.put(&session),
             TxnRecord::Binding { binding } => self.sessions.bind(&binding),
@@ -211,6 +261,7 @@ impl TxnTable {
         table.sessions = self.sessions.filtered(|position| served.find(&position.0).is_some());
         let intents = self.intents().map(|intent| TxnRecord::Intent { intent: intent.clone() });
         let records = intents.chain(self.commit_records().map(|record| TxnRecord::Commit { record: record.clone() }));
+        let records = records.chain(self.span_locks().map(|lock| TxnRecord::Span { lock: lock.clone() }));
         records.filter(|record| served.find(&record.key().position().0).is_some()).for_each(|it| table.insert(it));
         if !planted::on(Bug::IntentsNotImported) {
             table.read_records(read, after, &served.cut(&before.range).1)?;
