@@ -7,7 +7,7 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).parent / "scatter_client"
 HANDWRITTEN = ("__init__.py", "runtime.py")
-HEADER = "# Generated from _async/{name} by python/generate.py. Do not edit.\n# fmt: off\n# ruff: noqa: I001\n"
+HEADER = "# Generated from _async/{name} by python/generate.py. Do not edit.\n# fmt: off\n# ruff: noqa: I001, UP028\n"
 REPLACEMENTS = {
     r"\b(?:async|await) ": "",
     r"\bAwaitable\[([\w |]+)\]": r"\1",

@@ -16,8 +16,9 @@ from ._errors import (
     UnavailableError,
     UnknownOutcomeError,
 )
-from ._rows import Entry, Size, Usage
+from ._rows import Entry, Page, Size, Usage
 from ._session import Lock
+from ._state import MirrorState
 from ._steps import If, Op, Result
 from ._sync.client import Client
 from ._sync.session import Session
@@ -39,8 +40,10 @@ __all__ = [
     "If",
     "Lock",
     "LockLostError",
+    "MirrorState",
     "NotAppliedError",
     "Op",
+    "Page",
     "RefusedError",
     "Result",
     "ScatterError",

@@ -31,6 +31,12 @@ class ConflictError(NotAppliedError):
     """Other clients kept changing the keys of a transaction until the timeout."""
 
 
+class StaleReadError(ConflictError):
+    """The condition with the index `failed`, which stands for an earlier read of a transaction, is false."""
+
+    failed: int
+
+
 class ConditionFailedError(NotAppliedError):
     """A condition of the write is false."""
 

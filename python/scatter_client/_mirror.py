@@ -1,24 +1,22 @@
-"""A copy of a prefix, built from the events of a watch."""
+"""A copy of a prefix, built from the events of a watch with `whole`."""
 
+from ._state import Draft, MirrorState
 from ._watch import Event
 
 
 class Mirror:
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._state: dict[str, bytes] = {}
-        self._is_complete = False
+        self._draft, self._has_news = Draft(), True
 
-    def apply(self, event: Event) -> dict[str, bytes] | None:
-        """Returns the state if the event completes it, or changes a complete one."""
+    def apply(self, event: Event) -> MirrorState | None:
+        """Returns the state if it has changed, and the event says that it contains only whole transactions."""
         if event.kind == "reset":
-            self._state, self._is_complete = {}, False
+            self._draft, self._has_news = Draft(), True
         for key, _, value in event.changes:
-            if value is None:
-                self._state.pop(key.removeprefix(self._prefix), None)
-            else:
-                self._state[key.removeprefix(self._prefix)] = value
-        if event.changes if self._is_complete else event.kind == "live":
-            self._is_complete = True
-            return dict(sorted(self._state.items()))
+            self._draft.set(key.removeprefix(self._prefix), value)
+            self._has_news = True
+        if self._has_news and event.kind in ("live", "whole"):
+            self._has_news = False
+            return self._draft.publish()
         return None

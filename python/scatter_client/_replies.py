@@ -3,7 +3,9 @@
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from email.utils import parsedate_to_datetime
 from typing import Any, NamedTuple
+from urllib.parse import unquote_to_bytes
 
 from ._errors import RefusedError, StorageQuotaError, UnavailableError, UnknownOutcomeError
 from ._rows import Json, to_size
@@ -28,6 +30,19 @@ class Reply(NamedTuple):
     def version(self) -> int:
         # A proxy may mark the ETag as weak.
         return int(self.headers["etag"].removeprefix("W/").strip('"'))
+
+    def row(self) -> Json:
+        """Returns the headers of a key's value as the fields of a row."""
+        row = {
+            "version": self.version(),
+            "bytes": len(self.body),
+            "meta": unquote_to_bytes(self.headers.get("scatter-meta", "")),
+            "created": self.headers.get("scatter-created"),
+            "session": self.headers.get("scatter-session"),
+        }
+        with suppress(KeyError, ValueError):
+            row["modified"] = parsedate_to_datetime(self.headers["last-modified"]).isoformat()
+        return row
 
     def problem(self) -> Json:
         """Returns Scatter's description of the error, which is empty if a proxy answered."""

@@ -3,19 +3,70 @@
 import base64
 import math
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from datetime import datetime
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
 Data = str | bytes
 Json = dict[str, Any]
 
 
-class Entry(NamedTuple):
-    """A key that exists. Bytes of the key that are not UTF-8 appear as surrogates, as in file names."""
+class Details:
+    """The attributes of an entry or a change. They are not part of its tuple, so comparisons ignore them."""
 
+    _row: Json = {}  # noqa: RUF012
+
+    @property
+    def size(self) -> int:
+        """The bytes of the value, also with `keys_only`."""
+        return int(self._row.get("bytes", 0))
+
+    @property
+    def modified(self) -> datetime | None:
+        """The time of the write by the leader's clock, in whole seconds. Compare versions instead of times."""
+        return datetime.fromisoformat(self._row["modified"]) if "modified" in self._row else None
+
+    @property
+    def ttl(self) -> float | None:
+        """The approximate seconds that the key had left, or None if it has no TTL. `get` does not report this."""
+        return to_ttl(self._row)
+
+    @property
+    def meta(self) -> bytes:
+        """The value's metadata, which is empty if it has none."""
+        return to_field(self._row, "meta")
+
+    @property
+    def created(self) -> int:
+        """The version of the key's creation, or of its last put without `meta`, `on_end` and `session="retain"`."""
+        return int(self._row.get("created") or self._row.get("version", 0))
+
+    @property
+    def session(self) -> str | None:
+        """The ID of the session that the key is bound to."""
+        return self._row.get("session")
+
+
+D = TypeVar("D", bound=Details)
+
+
+class _EntryFields(NamedTuple):
     key: str
     version: int
     value: bytes
+
+
+class Entry(_EntryFields, Details):
+    """A key that exists. Bytes of the key that are not UTF-8 appear as surrogates, as in file names."""
+
+
+class Page(NamedTuple):
+    """One page of a scan. It can be short or empty, so continue until `cursor` is None."""
+
+    entries: list[Entry]
+    folders: list[str]
+    cursor: str | None
+    seen: str | None
 
 
 class Size(NamedTuple):
@@ -57,11 +108,27 @@ def to_base64(data: Data) -> str:
     return base64.b64encode(to_bytes(data)).decode()
 
 
-def to_entry(row: Json) -> Entry:
-    def field(name: str) -> bytes:
-        return to_bytes(row[name]) if name in row else base64.b64decode(row.get(f"{name}_base64", ""))
+def to_field(row: Json, name: str) -> bytes:
+    return to_bytes(row[name]) if name in row else base64.b64decode(row.get(f"{name}_base64", ""))
 
-    return Entry(to_text(field("key")), row["version"], field("value"))
+
+def with_row(item: D, row: Json) -> D:
+    """Gives a new entry or change its details. It takes over the row, and drops the second copy of the value."""
+    row.pop("value", None)
+    row.pop("value_base64", None)
+    item._row = row
+    return item
+
+
+def to_entry(row: Json) -> Entry:
+    return with_row(Entry(to_text(to_field(row, "key")), row["version"], to_field(row, "value")), row)
+
+
+def to_page(reply: Json, reverse: bool, seen: bool) -> Page:
+    entries, folders = [to_entry(row) for row in reply["keys"]], reply.get("prefixes", [])
+    if binary := [to_text(base64.b64decode(folder)) for folder in reply.get("prefixes_base64", [])]:
+        folders = sorted(folders + binary, key=to_bytes, reverse=reverse)
+    return Page(entries, folders, reply.get("cursor") or None, reply["seen"] if seen else None)
 
 
 def to_size(fields: Json | None) -> Size:

@@ -1,7 +1,7 @@
 """The conditions and operations of a commit, and its result."""
 
 from dataclasses import dataclass
-from typing import NoReturn, Protocol
+from typing import Literal, NoReturn, Protocol
 
 from ._rows import Data, Json, milliseconds, to_base64
 
@@ -10,8 +10,10 @@ class HasId(Protocol):
     id: str
 
 
-# A session of either client, or its ID.
+# A session of either client, its ID, or "retain" for the key's current session.
 Owner = HasId | str | None
+# The effect of a session's end on a bound key. A number is the TTL that the key then gets, in seconds.
+OnEnd = Literal["delete", "keep"] | float | None
 
 
 def _step(key: Data, **fields: object) -> Json:
@@ -20,7 +22,7 @@ def _step(key: Data, **fields: object) -> Json:
 
 @dataclass(frozen=True)
 class If:
-    """A condition on one key."""
+    """A condition on one key or on a range."""
 
     _json: Json
 
@@ -60,6 +62,24 @@ class If:
         """The counter is at most `bound`. An absent key counts as 0."""
         return If(_step(key, at_most=bound))
 
+    @staticmethod
+    def meta(key: Data, meta: Data) -> "If":
+        """The key has this metadata. An absent key has empty metadata."""
+        return If(_step(key, meta_base64=to_base64(meta)))
+
+    @staticmethod
+    def empty(prefix: Data | None = None, *, start: Data | None = None, end: Data | None = None) -> "If":
+        """No key has this prefix, or lies in [start, end). The range must be within one partition."""
+        bounds = {"prefix_base64": prefix, "start_base64": start, "end_base64": end}
+        return If({name: to_base64(bound) for name, bound in bounds.items() if bound is not None} | {"exists": False})
+
+    @staticmethod
+    def unchanged(seen: str | None) -> "If":
+        """The span that a page covered still has the same keys and versions. The argument is `page.seen`."""
+        if not seen:
+            raise ValueError("the page has no token; read it with `seen=True`")
+        return If({"unchanged": seen})
+
 
 @dataclass(frozen=True)
 class Op:
@@ -68,13 +88,31 @@ class Op:
     _json: Json
 
     @staticmethod
-    def put(key: Data, value: Data, *, ttl: float | None = None, session: Owner = None) -> "Op":
-        """Stores a value, optionally for `ttl` seconds or until the session ends, which may be given by its ID."""
+    def put(
+        key: Data,
+        value: Data,
+        *,
+        ttl: float | None = None,
+        session: Owner = None,
+        on_end: OnEnd = None,
+        meta: Data | None = None,
+    ) -> "Op":
+        """Stores a value with the metadata `meta`, optionally for `ttl` seconds or bound to a session.
+
+        `session` is a session, its ID, or "retain" to keep the key's binding. The session's end deletes the key, unless
+        `on_end` is "keep", or the seconds for which the key then remains.
+        """
         if not isinstance(session, str | None):
             if not hasattr(session, "id"):
                 raise TypeError(f"`session` must be an open session or its ID, not {type(session).__name__}")
             session = session.id
-        return Op(_step(key, op="put", value_base64=to_base64(value), ttl_ms=milliseconds(ttl), session=session))
+        options = {
+            "ttl_ms": milliseconds(ttl),
+            "session": session,
+            "on_end": on_end if isinstance(on_end, str | None) else f"{milliseconds(on_end)}ms",
+            "meta_base64": None if meta is None else to_base64(meta),
+        }
+        return Op(_step(key, op="put", value_base64=to_base64(value), **options))
 
     @staticmethod
     def delete(key: Data) -> "Op":

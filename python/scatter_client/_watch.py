@@ -3,17 +3,25 @@
 from collections import deque
 from typing import Literal, NamedTuple
 
-from ._rows import Json, to_entry
+from ._rows import Details, Json, to_field, to_text, with_row
 
-Kind = Literal["reset", "changes", "live", "progress"]
+Kind = Literal["reset", "changes", "live", "whole", "progress"]
+Cause = Literal["request", "expired", "session"]
 
 
-class Change(NamedTuple):
-    """A put, or a delete if `value` is None."""
-
+class _ChangeFields(NamedTuple):
     key: str
     version: int
     value: bytes | None
+
+
+class Change(_ChangeFields, Details):
+    """A put, or a delete if `value` is None."""
+
+    @property
+    def cause(self) -> Cause | None:
+        """The cause of a delete: a request, the key's TTL, or the end of its session. None for a put."""
+        return self._row.get("deleted")
 
 
 class Event(NamedTuple):
@@ -25,8 +33,8 @@ class Event(NamedTuple):
 
 
 def to_change(row: Json) -> Change:
-    key, version, value = to_entry(row)
-    return Change(key, version, None if "deleted" in row else value)
+    value = None if "deleted" in row else to_field(row, "value")
+    return with_row(Change(to_text(to_field(row, "key")), row["version"], value), row)
 
 
 class EventParser:

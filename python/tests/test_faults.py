@@ -140,7 +140,7 @@ def test_writes_watches_and_locks_survive_the_death_of_each_node(cluster: Secure
             kill_node(cluster, node)
             numbers += adds
             assert sorted(numbers) == list(range(1, 60 * node + 1))
-            assert {"n": b"%d" % len(numbers)} in states
+            assert {"n": b"%d" % len(numbers)} in (state.copy() for state in states)
             cluster.restart_node(node)
 
 

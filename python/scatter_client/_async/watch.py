@@ -29,11 +29,13 @@ class AsyncWatch(AsyncGenerator[T, None]):
     A watch has its own connection, and works only while its one reader waits for the next item.
     """
 
-    def __init__(self, transport: Transport, keys: str, after: str, convert: Callable[[Event], T | None]) -> None:
+    def __init__(
+        self, transport: Transport, keys: str, after: str, convert: Callable[[Event], T | None], origin: str = "state"
+    ) -> None:
         if after and not (after.isascii() and after.isprintable() and " " not in after):
             raise ValueError("`after` must be the ID of an event")
         self._transport, self._after, self._convert = transport, after, convert
-        self._path = f"/v1/watch?from=state&{keys}".rstrip("&")
+        self._path = f"/v1/watch?from={origin}&{keys}".rstrip("&")
         self._connection: Connection | None = None
         self._parser, self._attempts = EventParser(), Attempts()
         self._retry_at = self._confirmed_at = self._drained_at = -math.inf

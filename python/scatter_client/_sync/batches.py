@@ -1,15 +1,15 @@
 # Generated from _async/batches.py by python/generate.py. Do not edit.
 # fmt: off
-# ruff: noqa: I001
+# ruff: noqa: I001, UP028
 """The requests that read or write keys."""
 
 import json
 from collections.abc import Iterable
 
-from .._errors import ConflictError, NotAppliedError, RefusedError, UnknownOutcomeError
+from .._errors import NotAppliedError, RefusedError, StaleReadError, UnknownOutcomeError
 from .._fences import Conditions
 from .._replies import Reply, parsing
-from .._rows import Data, Entry, Json, query, to_base64, to_text
+from .._rows import Data, Entry, Json, query, to_base64, to_text, with_row
 from .._steps import If, Op, Result
 from . import runtime
 from .transport import Attempts, Limits, Transport, idempotency_key
@@ -46,17 +46,19 @@ def get(transport: Transport, key: Data, fences: Conditions | None = None) -> En
             return None
         raise
     with parsing():
-        return Entry(to_text(key), reply.version(), reply.body)
+        return with_row(Entry(to_text(key), reply.version(), reply.body), reply.row())
 
 
 def read(
     transport: Transport, keys: list[bytes], unchanged: Iterable[If] = (), fences: Conditions | None = None
 ) -> list[Json | None]:
-    """Returns the keys' rows at one moment at which the conditions hold, or raises `ConflictError`."""
+    """Returns the keys' rows at one moment at which the conditions hold, or raises `StaleReadError`."""
     gets = [Op({"op": "get", "key_base64": to_base64(key)}) for key in keys]
     result = commit(transport, gets, unchanged, fences=fences)
-    if not result:
-        raise ConflictError("a key that the transaction read has changed")
+    if result.failed is not None:
+        error = StaleReadError("a key that the transaction read has changed")
+        error.failed = result.failed
+        raise error
     return list(result.results)
 
 

@@ -1,10 +1,10 @@
 # Generated from _async/client.py by python/generate.py. Do not edit.
 # fmt: off
-# ruff: noqa: I001
+# ruff: noqa: I001, UP028
 """The client's configuration and its public calls."""
 
 import ssl
-from collections.abc import Iterator, Callable, Iterable
+from collections.abc import Generator, Callable, Iterable
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Self, TypeVar
@@ -13,14 +13,17 @@ from .._errors import ConditionFailedError, SessionLostConditionError
 from .._fences import Conditions
 from .._mirror import Mirror
 from .._replies import parsing
-from .._rows import Data, Entry, Usage, query, to_bytes, to_entry, to_keys, to_text, to_ttl, to_usage
+from .._rows import Data, Entry, Page, Usage, query, to_bytes, to_entry, to_keys, to_text, to_ttl, to_usage
 from .._servers import default_token, parse_servers, token_source
-from .._steps import If, Op, Owner, Result
+from .._state import MirrorState
+from .._steps import If, OnEnd, Op, Owner, Result
 from .._watch import Event
 from .batches import commit, delete_prefix, get, read
+from .scans import read_page, scan, scan_cut
 from .session import Session, open_session
 from .transaction import Transaction, transact
 from .transport import Transport
+from .turns import Turns
 from .watch import Watch
 
 T = TypeVar("T")
@@ -55,6 +58,7 @@ class Client:
         parsed = parse_servers(servers, authority)
         source = token_source(token, parsed, allow_plaintext_token)
         self._transport = Transport(parsed, source, timeout, attempt_timeout)
+        self._turns = Turns()
 
     def __enter__(self) -> Self:
         return self
@@ -80,10 +84,18 @@ class Client:
         return to_ttl(row)
 
     def put(
-        self, key: Data, value: Data, *, when: Iterable[If] = (), ttl: float | None = None, session: Owner = None
+        self,
+        key: Data,
+        value: Data,
+        *,
+        when: Iterable[If] = (),
+        ttl: float | None = None,
+        session: Owner = None,
+        on_end: OnEnd = None,
+        meta: Data | None = None,
     ) -> int:
         """Runs `Op.put` and returns the new version, or raises `ConditionFailedError`."""
-        result = self._write(Op.put(key, value, ttl=ttl, session=session), when)
+        result = self._write(Op.put(key, value, ttl=ttl, session=session, on_end=on_end, meta=meta), when)
         return result.version
 
     def delete(self, key: Data, *, when: Iterable[If] = ()) -> bool:
@@ -127,10 +139,10 @@ class Client:
     def transact(self, function: Callable[[Transaction], T], *, when: Iterable[If] = ()) -> T:
         """Runs `function`, commits its writes, and returns its result. An exception discards the writes.
 
-        If a key that it read has changed, the function runs again, so it should have no side effects. At most one run
-        commits. Raises `ConflictError` after the timeout, and `ConditionFailedError` if a condition is false.
+        If a key or range that it read has changed, the function runs again, so it should have no side effects. At most
+        one run commits. Raises `ConflictError` after the timeout, and `ConditionFailedError` if a condition is false.
         """
-        return transact(self._transport, function, Conditions(when))
+        return transact(self._transport, self._turns, function, Conditions(when))
 
     def scan(
         self,
@@ -141,27 +153,46 @@ class Client:
         reverse: bool = False,
         keys_only: bool = False,
         page_size: int = 1000,
-    ) -> Iterator[Entry]:
-        """Yields the keys of a prefix or of [start, end). Pages are read on demand, at different moments."""
-        keys, cursor = (
-            query(prefix=prefix, start=start, end=end, reverse=reverse, keys_only=keys_only, limit=str(page_size)),
-            "",
-        )
-        while True:
-            reply = self._transport.call("GET", f"/v1/kv?{keys}{cursor}")
-            with parsing():
-                page = reply.json()
-                rows = page["keys"]
-            for row in rows:
-                yield to_entry(row)
-            if not page.get("cursor"):
-                return
-            cursor = "&" + query(cursor=page["cursor"])
+        snapshot: bool = False,
+    ) -> Generator[Entry, None, None]:
+        """Yields the keys of a prefix or of [start, end). Pages are read on demand, at different moments.
+
+        With `snapshot`, all pages show one moment. The cluster keeps that state until the iterator ends or is closed.
+        """
+        if not snapshot:
+            selection = query(prefix=prefix, start=start, end=end, keys_only=keys_only)
+            return scan(self._transport, selection, page_size, reverse)
+        if reverse:
+            raise ValueError("a snapshot cannot be read in reverse")
+        # Without a range, the request would take a backup's cut.
+        keys = query(prefix=prefix, start=start, end=end) or query(prefix="")
+        return scan_cut(self._transport, keys, page_size, keys_only)
+
+    def page(
+        self,
+        prefix: Data | None = None,
+        *,
+        start: Data | None = None,
+        end: Data | None = None,
+        delimiter: str | None = None,
+        limit: int = 1000,
+        cursor: str | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        seen: bool = False,
+    ) -> Page:
+        """Returns one page of a scan. For the next one, repeat the call with the page's `cursor`.
+
+        With `delimiter="/"`, keys with a further slash appear once, as their folder, and `start` may accompany the
+        prefix. With `seen`, the page has a token for `If.unchanged`.
+        """
+        selection = query(prefix=prefix, start=start, end=end, delimiter=delimiter, keys_only=keys_only)
+        return read_page(self._transport, selection, limit, cursor, reverse=reverse, seen=seen)
 
     def snapshot(
         self, prefix: Data | None = None, *, start: Data | None = None, end: Data | None = None
     ) -> list[Entry]:
-        """Returns the keys of a prefix or of [start, end) at one moment, up to 32 MiB."""
+        """Returns the keys of a prefix or of [start, end) at one moment, up to 32 MiB. For more, use `scan`."""
         path = "/v1/kv?" + query(prefix=prefix, start=start, end=end, snapshot=True)
         reply = self._transport.call("GET", path)
         with parsing():
@@ -174,17 +205,30 @@ class Client:
             return to_usage(reply.json())
 
     def watch(
-        self, prefix: Data | None = None, *, key: Data | None = None, segment: str | None = None, after: str = ""
+        self,
+        prefix: Data | None = None,
+        *,
+        key: Data | None = None,
+        segment: str | None = None,
+        after: str = "",
+        from_now: bool = False,
+        keys_only: bool = False,
+        whole: bool = False,
     ) -> Watch[Event]:
         """Yields the current state and then all changes, or else the events after the ID `after`.
 
-        The watch resumes through outages of any length, and raises only permanent errors.
+        `from_now` skips the current state. With `whole`, the events "live" and "whole" say that the changes so far
+        contain only whole transactions. The watch resumes through any outage, and raises only permanent errors.
         """
-        return Watch(self._transport, query(prefix=prefix, key=key, segment=segment), after, lambda event: event)
+        keys = query(prefix=prefix, key=key, segment=segment, keys_only=keys_only, whole=whole)
+        return Watch(self._transport, keys, after, lambda event: event, "now" if from_now else "state")
 
-    def mirror(self, prefix: str) -> Watch[dict[str, bytes]]:
-        """Yields all keys, without the prefix, and their values: at first and after each change."""
-        return Watch(self._transport, query(prefix=prefix), "", Mirror(to_text(prefix)).apply)
+    def mirror(self, prefix: str) -> Watch[MirrorState]:
+        """Yields all keys, without the prefix, and their values: at first and after changes.
+
+        Each state is immutable, and contains only whole transactions.
+        """
+        return Watch(self._transport, query(prefix=prefix, whole=True), "", Mirror(to_text(prefix)).apply)
 
     def session(self, ttl: float = 15) -> AbstractContextManager[Session]:
         """Keeps a session alive during a block. Leaving it ends the session, or raises `SessionLostError`."""

@@ -1,6 +1,6 @@
 # Generated from _async/connection.py by python/generate.py. Do not edit.
 # fmt: off
-# ruff: noqa: I001
+# ruff: noqa: I001, UP028
 """One HTTP/1.1 connection: a non-blocking socket, with h11 as the protocol.
 
 Closing never waits and takes no shared lock, so it is safe during cancellation and garbage collection. All progress is

@@ -1,6 +1,6 @@
 # Generated from _async/pool.py by python/generate.py. Do not edit.
 # fmt: off
-# ruff: noqa: I001
+# ruff: noqa: I001, UP028
 """The idle connections to one server."""
 
 import os

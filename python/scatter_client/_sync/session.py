@@ -1,6 +1,6 @@
 # Generated from _async/session.py by python/generate.py. Do not edit.
 # fmt: off
-# ruff: noqa: I001
+# ruff: noqa: I001, UP028
 """Sessions, their keep-alives, and locks."""
 
 import math

@@ -1,6 +1,6 @@
 # Generated from _async/transport.py by python/generate.py. Do not edit.
 # fmt: off
-# ruff: noqa: I001
+# ruff: noqa: I001, UP028
 """Sends requests with retries and failover, and decides whether a failed write may have been applied."""
 
 import math
