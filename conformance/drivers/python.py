@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, aclosing, suppress
 from typing import Any
 
 import scatter_client as scatter
@@ -43,15 +43,43 @@ def to_bytes(key: str) -> bytes:
 
 
 def to_row(entry: Entry | Change | None) -> Json | None:
-    return entry and {"key": to_bytes(entry.key), "version": str(entry.version), "value": entry.value}
+    return entry and {
+        "key": to_bytes(entry.key),
+        "version": str(entry.version),
+        "value": entry.value,
+        "meta": entry.meta,
+        "session": entry.session,
+        "size": entry.size,
+        "modified_ms": entry.modified and int(entry.modified.timestamp() * 1000),
+        "cause": entry.cause if isinstance(entry, Change) else None,
+    }
 
 
-def to_condition(key: bytes, **tests: Any) -> If:
+def to_condition(key: bytes = b"", **tests: Any) -> If:
     ((test, operand),) = tests.items()
     if test == "exists":
         return If.exists(key) if operand else If.absent(key)
+    if test == "empty":
+        return If.empty(**operand)
+    if test == "unchanged":
+        return If.unchanged(operand)
     condition: If = getattr(If, test)(key, operand)
     return condition
+
+
+async def run_step(txn: AsyncTransaction, op: str, **fields: Any) -> object:
+    match op:
+        case "get":
+            return await txn.get(**fields)
+        case "scan":
+            return [{"key": to_bytes(entry.key), "value": entry.value} for entry in await txn.scan(**fields)]
+        case "add":
+            txn.add(fields["key"], fields["by"])
+        case "put" | "delete":
+            getattr(txn, op)(**fields)
+        case _:
+            raise ValueError(f"unknown step {op}")
+    return None
 
 
 class Commands:
@@ -75,6 +103,10 @@ class Commands:
             fields["ttl"] = fields.pop("ttl_ms") / 1000
         if "session" in fields:
             fields["session"] = self.sessions[fields["session"]]
+        if fields.pop("retain_session", False):
+            fields["session"] = "retain"
+        if isinstance(fields.get("on_end"), int | float):
+            fields["on_end"] /= 1000
         if "when" in fields:
             fields["when"] = [to_condition(**condition) for condition in fields["when"]]
         if "fence" in fields:
@@ -100,8 +132,21 @@ class Commands:
         seconds = await self.client.ttl(key)
         return {"ttl_ms": None if seconds is None else seconds * 1000}
 
-    async def scan(self, _: int, **fields: Any) -> Json:
-        return {"entries": [to_row(entry) async for entry in self.client.scan(**fields)]}
+    async def scan(self, _: int, take: int | None = None, **fields: Any) -> Json:
+        rows: list[Json | None] = []
+        async with aclosing(self.client.scan(**fields)) as entries:
+            while len(rows) != take and (entry := await anext(entries, None)):
+                rows.append(to_row(entry))
+        return {"entries": rows}
+
+    async def page(self, _: int, delimiter: bool = False, **fields: Any) -> Json:
+        entries, folders, cursor, seen = await self.client.page(delimiter="/" if delimiter else None, **fields)
+        return {
+            "entries": [*map(to_row, entries)],
+            "folders": [*map(to_bytes, folders)],
+            "cursor": cursor,
+            "seen": seen,
+        }
 
     async def snapshot(self, _: int, prefix: bytes) -> Json:
         return {"entries": [to_row(entry) for entry in await self.client.snapshot(prefix)]}
@@ -139,6 +184,25 @@ class Commands:
 
         await self.client.transact(run, **self.options(**fields))
         return {"runs": runs}
+
+    async def script(self, _: int, steps: list[Json], **fields: Any) -> Json:
+        runs = 0
+
+        async def run(txn: AsyncTransaction) -> list[object]:
+            nonlocal runs
+            runs += 1
+            results: list[object] = []
+            for step in steps:
+                if step["op"] != "stop_unless_empty":
+                    results.append(await run_step(txn, **step))
+                elif results[-1]:
+                    break
+                else:
+                    results.append(None)
+            return results
+
+        results = await self.client.transact(run, **self.options(**fields))
+        return {"runs": runs, "results": results}
 
     async def watch(self, number: int, **fields: Any) -> None:
         async with self.client.watch(**fields) as events:
