@@ -13,7 +13,7 @@ MAX_LINE_BYTES = 8 << 20
 
 def _decode(fields: Json) -> Json:
     for name, value in fields.items():
-        if name in ("key", "value", "prefix", "start", "end"):
+        if name in ("key", "value", "prefix", "start", "end", "meta"):
             fields[name] = base64.b64decode(value)
         elif name == "keys":
             fields[name] = [base64.b64decode(key) for key in value]
