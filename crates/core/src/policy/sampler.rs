@@ -1,6 +1,7 @@
 //! Chooses split points and finds hot spots from a reservoir sample of the accessed positions.
 
 use super::nodes::random_below;
+use crate::group::shallowest;
 use crate::ring::routing::distance_from;
 use crate::ring::{KeyRange, Position};
 use crate::rng::Rng;
@@ -77,8 +78,8 @@ impl Sampler {
     /// Returns the boundary strictly inside `range` that has about `permille` thousandths of the load before it.
     /// Returns `None` if no boundary has load on both sides, as when a single key has all the load.
     ///
-    /// The boundary is the shortest byte string that separates two adjacent samples. It therefore rarely divides a
-    /// partition, whose keys all share a prefix.
+    /// The boundary respects folders. It is the shortest byte string that separates two adjacent samples, so it divides
+    /// only the folders that contain both.
     #[must_use]
     pub fn quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
         self.cut(range, permille, 0)
@@ -91,8 +92,8 @@ impl Sampler {
         self.cut(range, permille, 3)
     }
 
-    /// Returns the boundary nearest to the quantile `permille`, among the boundaries that leave at least `1 / parts` of
-    /// the load on each side. If `parts` is zero, there is no such minimum.
+    /// Returns a boundary near the quantile `permille`, among the boundaries that leave at least `1 / parts` of the
+    /// load on each side. If `parts` is zero, there is no such minimum.
     fn cut(&self, range: &KeyRange, permille: u16, parts: usize) -> Option<Position> {
         let inside = self.sorted(range);
         let wanted = inside.len() * usize::from(permille.min(1000));
@@ -100,7 +101,11 @@ impl Sampler {
         let cuts = (1..inside.len()).filter(|cut| inside[cut - 1] != inside[*cut]);
         let min = inside.len().checked_div(parts).unwrap_or(0);
         let fair = cuts.filter(|cut| *cut >= min && inside.len() - cut >= min);
-        let cut = fair.min_by_key(|cut| (cut * 1000).abs_diff(wanted))?;
+        let miss = |cut: &usize| (cut * 1000).abs_diff(wanted);
+        let best = fair.clone().min_by_key(miss)?;
+        let smaller_side = wanted.min(inside.len() * 1000 - wanted).max(1);
+        let sides = |cut: &usize| (inside[*cut - 1], inside[*cut]);
+        let cut = shallowest(best, fair, sides, |cut| miss(cut) as f64 / smaller_side as f64);
         Some(shortest_between(inside[cut - 1], inside[cut]))
     }
 
@@ -155,13 +160,15 @@ impl Pieces {
         }
         let count = self.samples.len();
         let cuts = (1..count).filter(|cut| self.samples[cut - 1] != self.samples[*cut]);
-        let (cut, upper, share) = cuts
+        let fitting = cuts
             .flat_map(|cut| [(cut, true, count - cut), (cut, false, cut)])
             .map(|(cut, upper, samples)| (cut, upper, samples as f64 / self.total as f64))
-            .filter(|(_, _, share)| (min..=wanted * MAX_OVERSIZE).contains(share))
-            .min_by(|one, other| {
-                (one.2 - wanted).abs().total_cmp(&(other.2 - wanted).abs()).then(other.1.cmp(&one.1))
-            })?;
+            .filter(|(_, _, share)| (min..=wanted * MAX_OVERSIZE).contains(share));
+        let miss = |piece: &(usize, bool, f64)| (piece.2 - wanted).abs();
+        let best = fitting.clone().min_by(|one, other| miss(one).total_cmp(&miss(other)).then(other.1.cmp(&one.1)))?;
+        let samples = &self.samples;
+        let sides = |piece: &(usize, bool, f64)| (&samples[piece.0 - 1], &samples[piece.0]);
+        let (cut, upper, share) = shallowest(best, fitting, sides, |piece| miss(piece) / wanted);
         let at = shortest_between(&self.samples[cut - 1], &self.samples[cut]);
         let range = if upper {
             self.samples.truncate(cut);
@@ -262,6 +269,17 @@ mod tests {
         let (mut sampler, mut rng) = (Sampler::default(), Rng::new(5));
         keys.for_each(|key| sampler.record(&Key::new(key).unwrap().position(), &mut rng));
         sampler
+    }
+
+    #[test]
+    fn load_is_divided_at_a_folder_that_is_near_enough() {
+        let at = |key: &'static str| Key::new(key).unwrap().position();
+        let whole = KeyRange::whole();
+        let folders = |first: u32| sample_of((0..1000).map(|i| format!("p/{}/{i:03}", u8::from(i >= first))));
+        assert_eq!(folders(400).fair_quantile(&whole, 500), Some(at("p/1")));
+        assert_eq!(folders(350).fair_quantile(&whole, 500), Some(at("p/1/5")));
+        let (piece, _) = folders(170).pieces(&whole).take(0.2, 0.01).unwrap();
+        assert_eq!(piece, KeyRange { start: Position::first(), end: at("p/1") });
     }
 
     #[test]
