@@ -7,17 +7,23 @@
 mod cluster_dir;
 mod grow;
 mod layout;
+mod presplit;
 mod process;
 mod secure;
 
+use crate::address::Address;
 use crate::arguments::Dev;
+use crate::credentials::ServerCredentials;
 use crate::error::{Exit, Failure};
 use crate::output::{Output, print_stderr};
+use crate::remote::Remote;
+use crate::server::Server;
 use crate::signals::SignalStream;
 use cluster_dir::ClusterDir;
 use layout::{Layout, Member};
 use process::{ChildProcess, is_ready, running_pid, terminate};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -43,12 +49,16 @@ pub(crate) async fn dev(output: &Output, mut arguments: Dev) -> Result<(), Failu
     if let Some(count) = arguments.add {
         return grow::add(&dir, output, count).await;
     }
+    let boundaries = presplit::boundaries(arguments.groups.unwrap_or(1), &arguments.split_at)?;
     let _lock = dir.lock()?;
     // Discard any `--add` request that is left over from an earlier run.
     grow::requested(&dir);
     let layout = Layout::load_or_create(&dir, arguments.nodes, arguments.ports)?;
     if arguments.secure {
         secure::prepare(&dir)?;
+    }
+    if !boundaries.is_empty() {
+        presplit::keep_boundaries(&dir)?;
     }
     let members = layout.members(&arguments);
     for member in &members {
@@ -66,7 +76,7 @@ pub(crate) async fn dev(output: &Output, mut arguments: Dev) -> Result<(), Failu
     print_stderr(&format!("starting {} nodes, a gateway and the admin page on {}", layout.nodes, dir.shown()));
     let mut cluster = Cluster { dir: &dir, layout, members, running: Vec::new() };
     let ended = tokio::select! {
-        ended = cluster.serve(output, &arguments) => ended,
+        ended = cluster.serve(output, &arguments, &boundaries) => ended,
         _ = signals.next() => Ok(()),
     };
     let stopped = cluster.stop(&mut signals).await;
@@ -90,6 +100,14 @@ fn exec_node(dir: &ClusterDir, arguments: &Dev, number: u16) -> Result<(), Failu
     Err(Failure::from(command.exec()))
 }
 
+/// Returns a client for the cluster's admin server at `url`, with the operator's rights.
+fn admin_remote(dir: &ClusterDir, url: &str) -> Result<Remote, Failure> {
+    let is_secure = url.starts_with("https:");
+    let credentials = if is_secure { secure::credentials(dir, "operator") } else { ServerCredentials::default() };
+    let address = Address::parse(url).map_err(|why| Failure::new(Exit::Error, why))?;
+    Remote::new(Server::Admin, address, &credentials, None)
+}
+
 struct Cluster<'a> {
     dir: &'a ClusterDir,
     layout: Layout,
@@ -99,13 +117,20 @@ struct Cluster<'a> {
 
 impl Cluster<'_> {
     /// Starts and monitors all processes. Returns an error when none is left running.
-    async fn serve(&mut self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
+    async fn serve(&mut self, output: &Output, arguments: &Dev, boundaries: &BTreeSet<String>) -> Result<(), Failure> {
         for member in &self.members {
             self.running.push(ChildProcess::start(self.dir, member)?);
         }
         self.wait_ready().await?;
+        if let Some(admin) = self.admin_url().filter(|_| !boundaries.is_empty()) {
+            presplit::split(&admin_remote(self.dir, &admin)?, boundaries).await?;
+        }
         self.print_summary(output, arguments)?;
         self.watch(arguments).await
+    }
+
+    fn admin_url(&self) -> Option<String> {
+        self.members.iter().find(|member| member.name == layout::ADMIN).map(Member::url)
     }
 
     async fn wait_ready(&mut self) -> Result<(), Failure> {
@@ -211,7 +236,7 @@ impl Cluster<'_> {
                     print_stderr(&format!("start it again with: {}", restart_command(arguments, number)));
                 }
             }
-            let admin = self.members.iter().find(|member| member.name == layout::ADMIN).map(Member::url);
+            let admin = self.admin_url();
             if let Some(count) = grow::requested(self.dir)
                 && let Err(error) = grow::reply(self.dir, admin, self.grow(count, arguments.secure))
             {

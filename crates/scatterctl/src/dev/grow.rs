@@ -7,14 +7,10 @@
 use super::cluster_dir::{ClusterDir, RUN_LOCK};
 use super::layout::Member;
 use super::process::{probe_readyz, running_pid};
-use super::{POLL_INTERVAL, READY_TIMEOUT};
-use crate::address::Address;
+use super::{POLL_INTERVAL, READY_TIMEOUT, admin_remote};
 use crate::admin_api::get;
-use crate::credentials::ServerCredentials;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::remote::Remote;
-use crate::server::Server;
 use scatter_status::admin::Nodes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -104,11 +100,7 @@ async fn wait_ready(dir: &ClusterDir, NewNode { name, port, .. }: &NewNode, dead
 
 /// Waits until the admin server lists the nodes as alive, which takes a round of gossip and a new poll.
 async fn wait_listed(dir: &ClusterDir, admin: &str, nodes: &[NewNode], deadline: Instant) -> Result<(), Failure> {
-    let is_secure = admin.starts_with("https:");
-    let credentials =
-        if is_secure { super::secure::credentials(dir, "operator") } else { ServerCredentials::default() };
-    let address = Address::parse(admin).map_err(|why| Failure::new(Exit::Error, why))?;
-    let remote = Remote::new(Server::Admin, address, &credentials, None)?;
+    let remote = admin_remote(dir, admin)?;
     // The nodes work without the admin server, so its failure only ends the wait.
     while let Ok(Nodes { nodes: known }) = get(&remote, "/v1/nodes").await {
         let is_alive =

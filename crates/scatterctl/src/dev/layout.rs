@@ -204,7 +204,8 @@ impl Member {
             command.arg("--set").arg(data);
         }
         let secure = self.is_secure.then(|| super::secure::settings(dir, self.program.trim_start_matches("scatter-")));
-        for (key, value) in self.settings.iter().chain(secure.iter().flatten()) {
+        let policies = self.peer.is_some().then(|| super::presplit::settings(dir));
+        for (key, value) in self.settings.iter().chain(secure.iter().chain(&policies).flatten()) {
             let mut setting = OsString::from(format!("{key}="));
             setting.push(value);
             command.arg("--set").arg(setting);
