@@ -8,6 +8,10 @@ use http::uri::Authority;
 use http::{Request, Version};
 use std::net::IpAddr;
 
+/// The header by which a script shows that its page has the server's origin. A browser sends such a header to another
+/// origin only after a preflight, which succeeds only for `http.cors_origins`.
+const SAME_ORIGIN: &str = "scatter-same-origin";
+
 /// Validates the `Host`, `Transfer-Encoding` and `Expect` headers.
 pub(super) fn check<B>(request: &Request<B>) -> Result<(), Problem> {
     let headers = request.headers();
@@ -52,11 +56,15 @@ fn is_browser(headers: &HeaderMap) -> bool {
 /// Returns true if a browser sent the request for a page of another origin.
 ///
 /// Browsers omit `Sec-Fetch-Site` over plain HTTP, so the fallback compares `Origin` with `Host`. `X-Forwarded-Host`
-/// also counts, because a proxy may have rewritten `Host`.
+/// also counts, because a proxy may have rewritten `Host`. Behind a proxy that keeps neither, a page needs
+/// [`SAME_ORIGIN`].
 fn is_cross_origin(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     if let Some(site) = text("sec-fetch-site") {
         return site != "same-origin" && site != "none";
+    }
+    if headers.contains_key(SAME_ORIGIN) {
+        return false;
     }
     let Some(origin) = text("origin") else { return false };
     let authority = origin.split_once("://").map_or(origin, |(_, authority)| authority);
@@ -204,6 +212,15 @@ mod tests {
         assert_eq!(status(Version::HTTP_11, &[host, agent]), 200);
         assert_eq!(status(Version::HTTP_11, &[("host", "t"), ("origin", "http://site.example")]), 403);
         assert_eq!(status(Version::HTTP_11, &[("host", "t"), ("origin", "http://t")]), 200);
+    }
+
+    #[test]
+    fn the_same_origin_header_replaces_only_the_comparison_with_host() {
+        let (host, origin, proof) = (("host", "127.0.0.1:8080"), ("origin", "http://kv.internal"), (SAME_ORIGIN, "1"));
+        assert_eq!(status(Version::HTTP_11, &[host, origin]), 403);
+        assert_eq!(status(Version::HTTP_11, &[host, origin, proof]), 200);
+        assert_eq!(status(Version::HTTP_11, &[host, origin, proof, ("sec-fetch-site", "cross-site")]), 403);
+        assert_eq!(status(Version::HTTP_11, &[("host", "site.example"), origin, proof]), 403);
     }
 
     #[test]
