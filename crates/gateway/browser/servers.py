@@ -132,6 +132,8 @@ class Proxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Forwarder)
         self.gateway, self.url = gateway, f"http://127.0.0.1:{self.server_port}{self.PREFIX}"
         self.is_down = False
+        # Whether to replace `Host` as nginx does, and drop the header that browsers omit over plain HTTP.
+        self.hides_origin = False
         # The status that answers every watch, or 0 to forward them.
         self.watch_refusal = 0
         # For each of the next writes: whether it is forwarded, and the status that replaces its reply.
@@ -163,6 +165,8 @@ class Forwarder(BaseHTTPRequestHandler):
             is_forwarded, status, is_replaced = False, proxy.watch_refusal, True
         if "Idempotency-Key" in self.headers and proxy.write_faults:
             (is_forwarded, status), is_replaced = proxy.write_faults.pop(0), True
+        if proxy.hides_origin:
+            del self.headers["Host"], self.headers["Sec-Fetch-Site"]
         with closing(proxy.gateway.connect()) as upstream, suppress(OSError, HTTPException):
             if is_forwarded:
                 upstream.request(self.command, path, body or None, dict(self.headers))

@@ -6,14 +6,14 @@ from selenium.webdriver.common.keys import Keys
 
 from browser.conftest import Page, eventually
 from servers import Gateway, Team
-from visitor import append, enter, expect_saved, go, names, review, save
+from visitor import append, draft, enter, expect_saved, go, names, review, save
 
 MARKUP = "<img src=x onerror=alert(1)><b id=planted>"
 
 
 def test_markup_and_bytes_in_keys_stay_text(page: Page, team: Team, other: Gateway) -> None:
     shown = {
-        b" %41+#?&": " %41+#?&",
+        b" %41+#?&": r"\x20%41+#?&",
         b"..": "..",
         MARKUP.encode(): MARKUP,
         b"\\xff": r"\\xff",
@@ -43,6 +43,55 @@ def test_markup_and_bytes_in_keys_stay_text(page: Page, team: Team, other: Gatew
     assert not page.all("img, #planted")
     page.click("#yes")
     expect_saved(page)
+
+
+def test_a_stray_blank_in_a_name_is_visible(page: Page, other: Gateway) -> None:
+    other.fill(["blank/a b", "blank/mode", "blank/mode\u00a0"])
+    page.open(f"{other.url}/ui/#/new/blank/")
+    page.find("#new-key").send_keys("mode ")
+    review(page)
+    page.expect("#confirm", r"blank/mode\x20", "The name has a stray blank")
+    page.click("#yes")
+    page.expect("#value", "The value is empty")
+    go(page, "list", "blank/")
+    assert names(page) == ["a b", "mode", r"mode\x20", r"mode\xc2\xa0"]
+
+
+def test_formatting_json_changes_only_white_space(page: Page, other: Gateway) -> None:
+    stored = r'{"b":12345678901234567890,"1":[1.0,{ }],"b":"\u0041\", [ ]"}'
+    lines = ["{", '  "b": 12345678901234567890,', '  "1": [', "    1.0,", "    {}", "  ],", r'  "b": "\u0041\", [ ]"']
+    formatted = "\n".join([*lines, "}"])
+    other.put("json/compact", stored.encode())
+    page.open(f"{other.url}/ui/#/key/json/compact")
+    page.expect("#value", "formatted for display")
+    assert page.run("return document.querySelector('#value pre').textContent") == formatted
+    page.click("[name=raw]")
+    page.expect("#value", stored)
+    page.click("[name=edit]")
+    assert draft(page) == stored
+    page.click("[name=format]")
+    save(page)
+    expect_saved(page)
+    assert other.get("json/compact") == formatted.encode()
+
+
+def test_breaking_json_needs_consent(page: Page, other: Gateway) -> None:
+    other.put("json/valid", b'{"refresh":"30s"}')
+    page.open(f"{other.url}/ui/#/key/json/valid")
+    append(page, " ")
+    page.expect("#validity", "Valid JSON")
+    review(page)
+    assert page.text("#yes") == "Save"
+    page.click("#no")
+    eventually(lambda: not page.find("#draft").get_property("readOnly"), "the review ends")
+    page.find("#draft").send_keys(Keys.CONTROL, Keys.END, Keys.NULL, "oops")
+    page.expect("#validity", "Not valid JSON")
+    review(page)
+    page.expect("#confirm", "This replaces valid JSON with invalid JSON", "Save invalid JSON")
+    page.screenshot("keys-invalid-json")
+    page.click("#yes")
+    expect_saved(page)
+    assert other.get("json/valid") == b'{"refresh":"30s"} oops'
 
 
 def test_an_edit_changes_only_what_was_typed(page: Page, other: Gateway) -> None:

@@ -29,6 +29,18 @@ def test_a_proxy_with_a_path_prefix_and_an_outage(page: Page, other: Gateway, pr
     assert all(path.startswith(Proxy.PREFIX) for path in proxy.requests)
 
 
+def test_a_proxy_that_replaces_the_host(page: Page, other: Gateway, proxy: Proxy) -> None:
+    other.put("rehosted/key", b"a")
+    proxy.hides_origin = True
+    page.open(f"{proxy.url}/ui/#/key/rehosted/key")
+    append(page, "b")
+    save(page)
+    expect_saved(page)
+    assert other.get("rehosted/key") == b"ab"
+    plain = "return fetch('../v1/txn', { method: 'POST', body: '{}' }).then((reply) => reply.status)"
+    assert page.run(plain) == 403, "without the page's header, the request could be from another site"
+
+
 @pytest.mark.parametrize("status", [413, 429])
 def test_a_view_works_without_its_watch(page: Page, other: Gateway, proxy: Proxy, status: int) -> None:
     other.put("unwatched/key", b"")

@@ -5,7 +5,8 @@ import { Client } from "./javascript/src/index.js";
 /** @import { Grant, Identity } from "./javascript/src/index.js" */
 
 // The API is beside the page's directory, whatever prefix a proxy adds.
-const GATEWAY = new URL("..", import.meta.url).href;
+// `fetch` refuses a URL with a password, which a bookmark can have.
+const GATEWAY = Object.assign(new URL("..", import.meta.url), { username: "", password: "" }).href;
 // One origin can serve several clusters, which must not get each other's tokens.
 const TOKEN = `scatter-token ${GATEWAY}`;
 const TIMEOUT_MS = 15_000;
@@ -18,6 +19,8 @@ export const client = new Client({
   // The login form asks the user before it accepts a token without TLS.
   allowPlaintextToken: true,
   timeoutMs: TIMEOUT_MS,
+  // Without TLS, and behind a proxy that replaces `Host`, only this header tells the page from another site.
+  fetch: (url, init) => fetch(url, { ...init, headers: { ...init.headers, "Scatter-Same-Origin": "1" } }),
 });
 
 /** @type {Identity | null} */

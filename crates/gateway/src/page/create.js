@@ -8,7 +8,7 @@ import { ValueForm } from "./form.js";
 import { duration } from "./format.js";
 import { ConditionFailedError, toBytes, UnknownOutcomeError } from "./javascript/src/index.js";
 import { folderOf, linkTo } from "./links.js";
-import { fromVisible, PLAIN, toVisible } from "./text.js";
+import { fromVisible, hasStrayBlank, PLAIN, toVisible } from "./text.js";
 
 /** @import { View } from "./live.js" */
 
@@ -48,6 +48,8 @@ export function createView(start) {
       const isConfirmed = await ask(
         { title: "Create this key?", label: "Create" },
         make("p", { class: "name" }, toVisible(key)),
+        hasStrayBlank(key) &&
+          notice("warn", "The name has a stray blank", "It is shown as an escape above, and is part of the key."),
         value.length > 0 && difference(new Uint8Array(), value),
         make(
           "p",

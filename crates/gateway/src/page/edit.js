@@ -6,6 +6,7 @@ import { createKey, readKey, replaceValue } from "./entries.js";
 import { ValueForm } from "./form.js";
 import { moment } from "./format.js";
 import { ConditionFailedError } from "./javascript/src/index.js";
+import { jsonDamage } from "./json.js";
 import { decode, encodingOf, isSame, toVisible } from "./text.js";
 
 /** @import { Stored } from "./entries.js" */
@@ -97,9 +98,12 @@ export class Edit {
       return this.form.report(notice("note", "There is nothing to save", reason));
     }
     const isOverride = base !== null && base !== this.#original;
+    const damage = jsonDamage(base?.value ?? this.#original.value, value);
+    const title = base ? "Save this change?" : "Create this key again?";
     const isConfirmed = await ask(
-      base ? { title: "Save this change?", label: "Save" } : { title: "Create this key again?", label: "Create" },
+      damage ? { title, label: "Save invalid JSON", isDestructive: true } : { title, label: base ? "Save" : "Create" },
       make("p", { class: "name" }, toVisible(key)),
+      damage && notice("down", "This replaces valid JSON with invalid JSON", damage),
       isOverride && notice("warn", "This replaces the other change", "The removed lines are from the new version."),
       difference(base?.value ?? new Uint8Array(), value),
       lockWarning(this.#original, base),

@@ -1,21 +1,24 @@
 // One page of the keys and folders below a prefix.
 
 import { client, mayCreateBelow } from "./account.js";
-import { button, heading, icon, input, make, update } from "./dom.js";
-import { count, countdown, moment, plural, size } from "./format.js";
+import { ask, button, heading, icon, input, make, notice, toast, update } from "./dom.js";
+import { count, plural } from "./format.js";
 import { compareKeys } from "./javascript/src/bytes.js";
+import { UnknownOutcomeError } from "./javascript/src/index.js";
 import { folderOf, linkTo } from "./links.js";
+import { Listing } from "./listing.js";
 import { reload } from "./live.js";
-import { reasonOf } from "./problems.js";
+import { explain, reasonOf } from "./problems.js";
 import { fromVisible, toVisible } from "./text.js";
 import { showUsage } from "./usage.js";
 
-/** @import { Entry, KeyInfo } from "./javascript/src/index.js" */
+/** @import { KeyInfo } from "./javascript/src/index.js" */
 /** @import { View } from "./live.js" */
 
 /**
  * The position in a listing. The browser's history keeps it, so that Back returns to the same page.
  * @typedef {object} Position
+ * @property {boolean} [isReversed]
  * @property {number} number
  * @property {string[]} cursors The cursors of the latest pages, ending with this one. The first page has none.
  */
@@ -24,8 +27,6 @@ const PAGE_ROWS = 50;
 // A reply ends at the boundary of a group, so a page can need several requests.
 const MAX_REQUESTS = 16;
 const MAX_CURSORS = 200;
-// The value of a lock usually names its holder. A longer value is not read.
-const MAX_HOLDER_BYTES = 100;
 /** @type {Position} */
 const FIRST = { number: 1, cursors: [] };
 
@@ -40,10 +41,11 @@ export function folderView(prefix) {
   let position = history.state ?? FIRST;
   /** @type {string | null} */
   let nextCursor = null;
-  /** @type {Entry[]} */
-  let locks = [];
 
-  const [usage, rows, summary] = [make("div", { class: "usage data" }), make("tbody"), make("p", { role: "status" })];
+  const isWholeFolder = folder !== "" && folder === prefix;
+  const listing = new Listing(folder);
+  const [usage, summary] = [make("div", { class: "usage data" }), make("p", { role: "status" })];
+  const problem = make("div", { id: "folder-problem", role: "alert" });
   const previous = button("Previous", "previous", () => {
     const cursors = position.cursors.slice(0, -1);
     turnTo(cursors.length > 0 ? { number: position.number - 1, cursors } : FIRST);
@@ -53,15 +55,42 @@ export function folderView(prefix) {
     turnTo({ number: position.number + 1, cursors: [...position.cursors, nextCursor].slice(-MAX_CURSORS) });
   });
   const pager = make("div", { class: "actions", hidden: true }, previous, next);
-  const columns = ["Name", "Lifetime", "Size", "Modified"].map((name) => make("th", { scope: "col" }, name));
-  const table = make("table", { id: "rows", hidden: true }, make("thead", {}, make("tr", {}, columns)), rows);
   const create = mayCreateBelow(prefix) && make("a", { class: "button", href: linkTo("new", prefix) }, "New key");
 
-  /** @param {Position} target */
+  const reverse = button("Reverse order", "reverse", () => turnTo({ ...FIRST, isReversed: !position.isReversed }));
+  reverse.ariaPressed = String(position.isReversed === true);
+  const remove = button("Delete folder", "delete-folder", removeFolder, "quiet danger");
+
+  /** @param {Position} target It keeps the current order unless it has its own. */
   function turnTo(target) {
-    [position, nextCursor] = [target, null];
+    [position, nextCursor] = [{ ...position, ...target }, null];
+    reverse.ariaPressed = String(position.isReversed === true);
     history.replaceState(position, "");
     reload();
+  }
+
+  async function removeFolder() {
+    if (remove.ariaDisabled === "true") return;
+    update(problem);
+    const isConfirmed = await ask(
+      { title: "Delete this folder?", label: "Delete all its keys", isDestructive: true },
+      make("p", { class: "name" }, title),
+      make("p", {}, usage.firstElementChild?.textContent),
+      notice("warn", "This includes all subfolders and locks", "Keys that were added since you looked go too."),
+      make("p", {}, "The keys are not deleted at one moment. Scatter keeps no old versions, so you cannot undo this."),
+    );
+    if (!isConfirmed) return;
+    remove.ariaDisabled = "true";
+    try {
+      toast(`Deleted ${plural(await client.deletePrefix(folder), "key")}.`);
+    } catch (error) {
+      const doubt = error instanceof UnknownOutcomeError && reasonOf(error.cause ?? error);
+      const title = "The folder may be partly deleted";
+      update(problem, doubt ? notice("warn", title, doubt) : explain(error, "Nothing was deleted."));
+      if (!problem.isConnected) toast(`${title}.`);
+    }
+    remove.ariaDisabled = "false";
+    if (problem.isConnected) turnTo(FIRST);
   }
 
   return {
@@ -74,22 +103,16 @@ export function folderView(prefix) {
         "div",
         { class: "head" },
         heading(icon("folder"), make("span", { class: "name" }, title)),
-        make("div", { class: "actions" }, filter(folder, prefix), create),
+        make("div", { class: "actions" }, filter(folder, prefix), reverse, create, create && isWholeFolder && remove),
       ),
+      problem,
       usage,
-      make("div", { class: "data" }, table, make("div", { id: "paging" }, summary, pager)),
+      make("div", { class: "data" }, listing.element, make("div", { id: "paging" }, summary, pager)),
     ),
     async load(signal) {
-      const { folders, keys, cursor } = await readPage(prefix, position.cursors.at(-1) ?? null, signal);
-      locks = await readLocks(keys, locks, signal);
-      signal.throwIfAborted();
+      const { folders, keys, cursor } = await readPage(prefix, position, signal);
+      await listing.show(folders, keys, signal);
       nextCursor = cursor;
-      update(
-        rows,
-        folders.map((path) => folderRow(folder, path)),
-        keys.map((key) => keyRow(folder, key, locks)),
-      );
-      table.hidden = rows.childElementCount === 0;
       pager.hidden = position.number === 1 && cursor === null;
       // A disabled button would lose the focus.
       previous.ariaDisabled = String(position.number === 1);
@@ -100,7 +123,9 @@ export function folderView(prefix) {
       const order = folder || pager.hidden ? "" : ". Partitions are not in alphabetical order across pages.";
       update(summary, page + (counts.filter(Boolean).join(" and ") || (prefix ? none : "No keys.")) + order);
     },
-    measure: async (signal) => (folder && folder === prefix ? showUsage(usage, folder, signal) : undefined),
+    async measure(signal) {
+      await Promise.all([isWholeFolder && showUsage(usage, folder, signal), listing.measure(signal)]);
+    },
   };
 }
 
@@ -138,14 +163,14 @@ export function onKeyEntered(form, field, action) {
 
 /**
  * @param {string} prefix
- * @param {string | null} start
+ * @param {Position} position
  * @param {AbortSignal} signal
  */
-async function readPage(prefix, start, signal) {
+async function readPage(prefix, { cursors, isReversed = false }, signal) {
   /** @type {{folders: string[], keys: KeyInfo[], cursor: string | null}} */
-  const all = { folders: [], keys: [], cursor: start };
+  const all = { folders: [], keys: [], cursor: cursors.at(-1) ?? null };
   for (let requests = 0, room = PAGE_ROWS; room > 0 && requests < MAX_REQUESTS; requests++) {
-    const options = { delimiter: "/", pageSize: room, cursor: all.cursor, signal };
+    const options = { delimiter: "/", pageSize: room, reverse: isReversed, cursor: all.cursor, signal };
     const { prefixes, entries, cursor } = await client.page(prefix, { ...options, keysOnly: true });
     all.folders.push(...prefixes);
     all.keys.push(...entries);
@@ -153,63 +178,8 @@ async function readPage(prefix, start, signal) {
     room = cursor === null ? 0 : room - prefixes.length - entries.length;
   }
   // Partitions arrive in ring order.
-  all.folders.sort(compareKeys);
-  all.keys.sort((first, second) => compareKeys(first.key, second.key));
+  const direction = isReversed ? -1 : 1;
+  all.folders.sort((first, second) => direction * compareKeys(first, second));
+  all.keys.sort((first, second) => direction * compareKeys(first.key, second.key));
   return all;
-}
-
-/**
- * Returns the short values of the keys that are bound to a session. Only those that have changed are read again.
- * @param {KeyInfo[]} keys
- * @param {Entry[]} known
- * @param {AbortSignal} signal
- */
-async function readLocks(keys, known, signal) {
-  const bound = keys.filter(({ session, size }) => session !== null && size > 0 && size <= MAX_HOLDER_BYTES);
-  const kept = known.filter((lock) => bound.some(({ key, version }) => key === lock.key && version === lock.version));
-  const missing = bound.map(({ key }) => key).filter((key) => !kept.some((lock) => lock.key === key));
-  return [...kept, ...(await client.getMany(missing, { signal })).filter((entry) => entry !== null)];
-}
-
-/**
- * @param {"folder" | "key"} kind
- * @param {string} folder
- * @param {string} path
- */
-function nameCell(kind, folder, path) {
-  // A key can have the name of its folder.
-  const name = make("span", { class: "name" }, toVisible(path.slice(folder.length) || path));
-  return make("td", {}, make("a", { href: linkTo(kind === "key" ? "key" : "list", path) }, icon(kind), name));
-}
-
-/**
- * @param {string} folder
- * @param {string} path
- */
-function folderRow(folder, path) {
-  return make("tr", {}, nameCell("folder", folder, path), make("td", { colspan: "3" }));
-}
-
-/**
- * @param {string} folder
- * @param {KeyInfo} info
- * @param {Entry[]} locks
- */
-function keyRow(folder, info, locks) {
-  const { key, version, session, ttlMs, modified } = info;
-  const lock = locks.find((lock) => lock.key === key && lock.version === version);
-  const holder = lock ? make("span", { class: "name" }, toVisible(lock.text)) : `session ${session?.slice(0, 8)}`;
-  return make(
-    "tr",
-    {},
-    nameCell("key", folder, key),
-    make(
-      "td",
-      {},
-      session && make("span", { class: "badge held", title: `Session ${session}` }, icon("lock"), "Held by ", holder),
-      ttlMs !== null && countdown(ttlMs),
-    ),
-    make("td", {}, size(info.size)),
-    make("td", {}, moment(modified)),
-  );
 }

@@ -1,6 +1,7 @@
 // The form that the views for new and for existing keys share.
 
-import { make, update } from "./dom.js";
+import { button, make, notice, update } from "./dom.js";
+import { formatJson, isJsonDocument, jsonError, looksLikeJson } from "./json.js";
 import { reload } from "./live.js";
 import { explain } from "./problems.js";
 import { describeEncoding, encode } from "./text.js";
@@ -17,6 +18,8 @@ export class ValueForm {
     autocomplete: "off",
   });
   #submit = make("button", { type: "submit", name: "review" }, "Review and save");
+  #format = button("Format JSON", "format", () => this.#formatJson());
+  #validity = make("small", { id: "validity" });
   #problem = make("div", { id: "write-problem", role: "alert" });
   #text;
   #encoding;
@@ -40,14 +43,17 @@ export class ValueForm {
       { class: "editor" },
       fields,
       make("label", {}, "Value", this.#area),
+      this.#validity,
       this.#problem,
       make(
         "div",
         { class: "head" },
         make("small", {}, describeEncoding(encoding)),
-        make("div", { class: "actions" }, cancel, this.#submit),
+        make("div", { class: "actions" }, this.#format, cancel, this.#submit),
       ),
     );
+    this.#validate();
+    this.#area.addEventListener("input", () => this.#validate());
     this.element.addEventListener("submit", (event) => {
       event.preventDefault();
       this.run(onSubmit);
@@ -98,6 +104,24 @@ export class ValueForm {
       this.#setBusy(false);
       reload();
     }
+  }
+
+  /** Shows whether a text that begins like JSON is valid. With escapes, the text is not the value, so it is skipped. */
+  #validate() {
+    const text = this.#area.value;
+    const isJson = !this.#encoding.isEscaped && looksLikeJson(text);
+    const error = isJson ? jsonError(text) : null;
+    update(this.#validity, isJson && (error ? `Not valid JSON: ${error}` : "Valid JSON"));
+    this.#validity.className = error ? "warn" : "";
+    this.#format.hidden = !isJson;
+    this.#format.ariaDisabled = String(error !== null);
+  }
+
+  #formatJson() {
+    if (this.#isBusy || !isJsonDocument(this.#area.value)) return;
+    const formatted = formatJson(this.#area.value);
+    if (formatted === null) this.report(notice("note", "The value is too large to format"));
+    else this.#area.value = formatted;
   }
 
   /** @param {boolean} isBusy */

@@ -6,6 +6,7 @@ import { Edit, isEditable } from "./edit.js";
 import { deleteKey, readKey } from "./entries.js";
 import { count, countdown, duration, moment, size } from "./format.js";
 import { ConditionFailedError } from "./javascript/src/index.js";
+import { formatJson, isJsonDocument } from "./json.js";
 import { folderOf, linkTo } from "./links.js";
 import { explain, hasStatus } from "./problems.js";
 import { beginning, decode, describeEncoding, encodingOf, hexDump, isBinary, toVisible } from "./text.js";
@@ -28,6 +29,7 @@ export function keyView(key) {
   let stored = null;
   /** @type {Edit | null} */
   let edit = null;
+  let isFormatted = true;
 
   const title = heading(icon("key"), make("span", { class: "name" }, toVisible(key)));
   const [actions, facts] = [make("div", { class: "actions data" }), make("dl", { id: "facts", class: "data" })];
@@ -42,15 +44,23 @@ export function keyView(key) {
   const downloadButton = button("Download", "download", attempt(download));
   const deleteButton = button("Delete", "delete", attempt(remove), "quiet danger");
   const previewButton = button("Show its beginning", "preview", attempt(loadValue));
+  const rawButton = button("As stored", "raw", () => {
+    isFormatted = !isFormatted;
+    show();
+  });
 
   function show() {
     const isWritable = mayWrite(key);
     const isEditOffered = stored && isWritable && isEditable(stored);
-    update(actions, stored && !edit && [isEditOffered && editButton, downloadButton, isWritable && deleteButton]);
+    const json = stored?.value ? reformatted(stored.value) : null;
+    rawButton.ariaPressed = String(!isFormatted);
+    const buttons = [isEditOffered && editButton, json && rawButton, downloadButton, isWritable && deleteButton];
+    update(actions, stored && !edit && buttons);
     if (edit) return;
     if (!stored) return update(body, absence(key));
     const large = ["The value is large, so it is read only on request.", previewButton];
-    update(body, stored.value ? preview(stored, stored.value) : make("p", { class: "empty data" }, large));
+    if (!stored.value) return update(body, make("p", { class: "empty data" }, large));
+    update(body, preview(stored, stored.value, isFormatted ? json : null));
   }
 
   function beginEdit() {
@@ -155,16 +165,30 @@ function factsOf(stored, holder) {
 }
 
 /**
- * @param {Stored} stored
+ * Returns a JSON document with formatting, or null if the value is none, is too large, or has that form already.
  * @param {Uint8Array} value
  */
-function preview(stored, value) {
+function reformatted(value) {
+  if (value.length > MAX_SHOWN_TEXT_BYTES) return null;
+  const encoding = encodingOf(value);
+  const text = decode(value, encoding);
+  const formatted = !encoding.isEscaped && isJsonDocument(text) ? formatJson(text) : null;
+  return formatted === text ? null : formatted;
+}
+
+/**
+ * @param {Stored} stored
+ * @param {Uint8Array} value
+ * @param {string | null} json The formatted text that is shown instead of the value.
+ */
+function preview(stored, value, json) {
   if (value.length === 0) return make("p", { class: "empty data" }, "The value is empty.");
   const start = beginning(value, MAX_SHOWN_TEXT_BYTES);
   const isHex = isBinary(start);
   const [shown, encoding] = [isHex ? start.subarray(0, MAX_SHOWN_BINARY_BYTES) : start, encodingOf(start)];
   const notes = [
     isHex ? "Binary data" : describeEncoding(encoding),
+    json && "JSON, formatted for display",
     shown.length < value.length && `The first ${size(shown.length)} of ${size(value.length)}`,
     !isEditable(stored) && "Too large to edit here",
   ];
@@ -172,7 +196,7 @@ function preview(stored, value) {
   return make(
     "figure",
     { class: "data" },
-    make("pre", attributes, isHex ? hexDump(shown) : decode(shown, encoding)),
+    make("pre", attributes, isHex ? hexDump(shown) : (json ?? decode(shown, encoding))),
     make("figcaption", {}, notes.filter(Boolean).join(" · ")),
   );
 }

@@ -1,4 +1,4 @@
-// Converts between bytes and the text that the user sees or types. Every conversion can be reversed exactly.
+// Converts between bytes and the text that the user sees or types. Only an excerpt cannot be reversed exactly.
 
 import { toBytes, toText } from "./javascript/src/index.js";
 
@@ -18,10 +18,13 @@ export const ESCAPED = { ...PLAIN, isEscaped: true };
 const BOM = "\ufeff";
 // These characters are invisible, reorder their neighbours, or stand for bytes that are not UTF-8.
 const HIDDEN = /[\\\p{C}\p{Zl}\p{Zp}]/gu;
+// A space is easily missed at either end of a name, and other blanks look like a space.
+const STRAY_BLANK = /(?<=^|\/) | (?=\/|$)|(?! )\p{Zs}/gu;
 const NOT_PLAIN = /(?![\t\n])[\p{Cc}\p{Cs}]/u;
 const SHORT_ESCAPES = new Map(Object.entries({ "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t" }));
 const [LINE_FEED, CARRIAGE_RETURN] = [10, 13];
 const HEX_ROW_BYTES = 16;
+const EXCERPT_CHARACTERS = 100;
 
 /** @param {number} byte */
 function hex(byte) {
@@ -33,12 +36,32 @@ function escapeCharacter(character) {
   return SHORT_ESCAPES.get(character) ?? Array.from(toBytes(character), (byte) => `\\x${hex(byte)}`).join("");
 }
 
+/** @param {string} text */
+function escapeHidden(text) {
+  return text.replace(HIDDEN, escapeCharacter);
+}
+
 /**
  * Returns a key or metadata as one line in which every byte is visible.
  * @param {string} text
  */
 export function toVisible(text) {
-  return text.replace(HIDDEN, escapeCharacter);
+  return escapeHidden(text).replace(STRAY_BLANK, escapeCharacter);
+}
+
+/** @param {string} key */
+export function hasStrayBlank(key) {
+  return key.search(STRAY_BLANK) >= 0;
+}
+
+/**
+ * Returns the beginning of a value as one line, or null if the value is binary.
+ * @param {Uint8Array} value
+ */
+export function toExcerpt(value) {
+  if (isBinary(value)) return null;
+  const characters = [...toText(value).replace(/\s+/g, " ").replace(/\p{C}/gu, "\ufffd")];
+  return characters.slice(0, EXCERPT_CHARACTERS).join("") + (characters.length > EXCERPT_CHARACTERS ? "…" : "");
 }
 
 /**
@@ -72,7 +95,7 @@ export function encodingOf(value) {
  */
 export function decode(value, { isEscaped, hasBom, hasCrlf }) {
   const text = toText(value);
-  if (isEscaped) return text.split("\n").map(toVisible).join("\n");
+  if (isEscaped) return text.split("\n").map(escapeHidden).join("\n");
   return (hasCrlf ? text.replaceAll("\r\n", "\n") : text).slice(hasBom ? BOM.length : 0);
 }
 
