@@ -12,7 +12,7 @@ macro_rules! files {
 
 const PAGE: &[(&str, &str)] = files! { "" in "page/":
     "account.js" "create.js" "diff.js" "dom.js" "edit.js" "entries.js" "folder.js" "form.js" "format.js" "home.js"
-    "key.js" "links.js" "live.js" "main.js" "problems.js" "style.css" "text.js" "usage.js"
+    "json.js" "key.js" "links.js" "listing.js" "live.js" "main.js" "problems.js" "style.css" "text.js" "usage.js"
 };
 
 /// The client's modules have the same path as in the repository, so that the type checker can follow the imports.

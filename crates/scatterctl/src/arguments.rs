@@ -554,6 +554,9 @@ pub(crate) struct Nodes {
 /// The maximum number of nodes in a local cluster, which keeps the peer and HTTP port ranges apart.
 pub(crate) const MAX_NODES: u16 = 99;
 
+/// The maximum number of groups that a local cluster starts with.
+pub(crate) const MAX_GROUPS: u16 = 256;
+
 #[derive(Args, Debug)]
 pub(crate) struct Dev {
     /// Number of nodes [default: the number found in --data, or 3]
@@ -572,6 +575,13 @@ pub(crate) struct Dev {
     /// Also serves Consul's key-value API, on the gateway's port 8500
     #[arg(long)]
     pub(crate) consul: bool,
+    /// Divides the ring into this many equal groups. Later runs on DIR keep the boundaries without this option
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["only", "add"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_GROUPS)))]
+    pub(crate) groups: Option<u16>,
+    /// Starts a further group at this key, so that tests meet a split inside a prefix; repeat for more groups
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["only", "add"])]
+    pub(crate) split_at: Vec<OsString>,
     /// Runs only this node in the foreground, to restart a node that has exited
     #[arg(long, value_name = "NUMBER", conflicts_with = "nodes")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
@@ -701,6 +711,7 @@ mod tests {
             "scatterctl dev",
             "scatterctl dev --nodes 5 --data /tmp/x --ports 100",
             "scatterctl dev --only 2",
+            "scatterctl dev --groups 4 --split-at a/m --split-at a/t",
             "scatterctl transfer-leader abc --to 2",
             "scatterctl bench -c 8 -d 500ms -r 100 --native a:1,b:2",
             "scatterctl completions bash",
@@ -756,6 +767,8 @@ mod tests {
             "scatterctl drain abc --dry-run --wait",
             "scatterctl dev --nodes 0",
             "scatterctl dev --add 0",
+            "scatterctl dev --groups 0",
+            "scatterctl dev --add 1 --split-at a/m",
             "scatterctl dev --add 3 --nodes 6",
             "scatterctl dev --nodes 100",
             "scatterctl dev --nodes 2 --only 1",

@@ -57,6 +57,7 @@ pub use sizes::SLICE_BYTES;
 pub(crate) use sizes::SizeScan;
 pub use snapshot::{Chunk, SnapshotError, SnapshotHeader, SnapshotId, SnapshotSink, SnapshotSource};
 pub use split_point::find_split_point;
+pub(crate) use split_point::shallowest;
 pub use state::{Configuration, Descriptor, Expiry, GroupState, Link, Links, MAX_MEMBERS, Member, Role};
 pub use state_machine::{ApplyResult, StateMachine};
 pub use state_reader::{RecordVisitor, StateReader};

@@ -218,6 +218,27 @@ fn added_dev_nodes_are_listed_at_once() {
 }
 
 #[test]
+fn dev_is_ready_with_its_splits_and_keeps_them() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (offset, _ports) = ports::reserve_shifted(&[7001, 7101, 8080, 8081]).expect("free ports");
+    let [node, admin] = [7101, 8081].map(|port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port + offset)));
+    let get = |address: SocketAddr, path: &str| http::get(address, path).expect("a reply").json();
+    let groups = || -> Vec<String> { Operator { admin }.groups().into_iter().map(|group| group.id).collect() };
+    let options = ["--nodes", "1", "--groups", "3", "--split-at", "app/m"];
+    let running = dev(scratch.path(), offset, 1, &options);
+    let first = groups();
+    assert_eq!(first.len(), 4);
+    let [before, at] = ["l", "m"].map(|name| get(admin, &format!("/v1/lookup?key=app/{name}")));
+    assert_ne!(before["group"], at["group"]);
+    drop(running);
+
+    let _running = dev(scratch.path(), offset, 2, &options);
+    assert_eq!(groups(), first);
+    let status = get(node, "/v1/status");
+    assert_eq!(status["settings"]["policy"]["merge"], false, "{status}");
+}
+
+#[test]
 fn dev_serves_consul_only_on_request() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path();
