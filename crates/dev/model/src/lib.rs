@@ -1,5 +1,6 @@
 //! An exhaustive model checker for Scatter's merge and repartition protocol. [`txn`] is a separate model of
-//! transactions and cuts, [`marks`] is one of history marks, and [`votes`] is one of the vote ledger.
+//! transactions and cuts, [`locking`] is one of range conditions and moved anchors, [`marks`] is one of history marks,
+//! and [`votes`] is one of the vote ledger.
 //!
 //! The simulator runs the real code through many random executions. This crate explores *every* execution of a much
 //! smaller abstraction, so it checks the protocol and not the implementation. The model has two groups on three or four
@@ -33,6 +34,7 @@ pub mod canonical;
 pub mod check;
 pub mod invariants;
 pub mod ledger;
+pub mod locking;
 pub mod marks;
 pub mod mistake;
 pub mod proposals;

@@ -4,7 +4,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use scatter_model::check::{Counterexample, Report};
 use scatter_model::mistake::Mistake;
 use scatter_model::scenario::{SCENARIOS, Scenario};
-use scatter_model::{marks, txn, votes};
+use scatter_model::{locking, marks, txn, votes};
 use std::fmt::Debug;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -44,6 +44,12 @@ enum Command {
         #[arg(long)]
         mistake: Option<txn::Mistake>,
     },
+    /// Check only the scenarios of range conditions and moved anchors.
+    Locking {
+        /// Enable this bug instead, and print a shortest counterexample.
+        #[arg(long)]
+        mistake: Option<locking::Mistake>,
+    },
     /// Check only the scenarios of history marks.
     Marks {
         /// Enable this bug instead, and print a shortest counterexample.
@@ -72,27 +78,33 @@ fn main() -> ExitCode {
     let result = match arguments.command {
         Some(Command::Planted { mistake: Some(mistake) }) => show(mistake, threads),
         Some(Command::Planted { mistake: None }) => planted(threads),
-        Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], &[], &[], threads),
+        Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], &[], &[], &[], threads),
         Some(Command::Run { scenario: None }) | None => {
             let scenarios: Vec<Scenario> = SCENARIOS.iter().filter(|scenario| !scenario.demotes).copied().collect();
-            explore(&scenarios, &transactions, &rollbacks, &ledgers, threads)
+            explore(&scenarios, &transactions, locking::SCENARIOS, &rollbacks, &ledgers, threads)
         }
         Some(Command::Txn { mistake: None, cuts }) => {
             transactions.retain(|scenario| scenario.has_cut || !cuts);
-            explore(&[], &transactions, &[], &[], threads)
+            explore(&[], &transactions, &[], &[], &[], threads)
         }
         Some(Command::Txn { mistake: Some(mistake), .. }) => {
             let report = mistake.search();
             write_steps(&mut io::stdout(), &report.path, report.violation)
                 .map(|()| report.violation == Some(mistake.planted().1))
         }
-        Some(Command::Marks { mistake: None }) => explore(&[], &[], &rollbacks, &[], threads),
+        Some(Command::Locking { mistake: None }) => explore(&[], &[], locking::SCENARIOS, &[], &[], threads),
+        Some(Command::Locking { mistake: Some(mistake) }) => {
+            let report = mistake.search();
+            write_steps(&mut io::stdout(), &report.path, report.violation)
+                .map(|()| report.violation == Some(mistake.planted().1))
+        }
+        Some(Command::Marks { mistake: None }) => explore(&[], &[], &[], &rollbacks, &[], threads),
         Some(Command::Marks { mistake: Some(mistake) }) => {
             let report = mistake.search();
             write_steps(&mut io::stdout(), &report.path, report.violation)
                 .map(|()| report.violation == Some(mistake.planted().1))
         }
-        Some(Command::Votes { mistake: None }) => explore(&[], &[], &[], &ledgers, threads),
+        Some(Command::Votes { mistake: None }) => explore(&[], &[], &[], &[], &ledgers, threads),
         Some(Command::Votes { mistake: Some(mistake) }) => {
             let report = mistake.search();
             write_steps(&mut io::stdout(), &report.path, report.violation)
@@ -113,6 +125,7 @@ fn main() -> ExitCode {
 fn explore(
     scenarios: &[Scenario],
     transactions: &[txn::Scenario],
+    locks: &[locking::Scenario],
     rollbacks: &[marks::Scenario],
     ledgers: &[votes::Scenario],
     threads: usize,
@@ -137,15 +150,15 @@ fn explore(
     }
     for scenario in transactions {
         let (began, report) = (Instant::now(), scenario.explore(threads));
-        let txn::Report { states, steps, .. } = &report;
-        writeln!(out, "{:<28} {states:>11} {steps:>11} {:>8.1}", scenario.name, began.elapsed().as_secs_f64())?;
-        all_states += states;
-        all_steps += steps;
-        for unseen in &report.unseen {
-            writeln!(out, "    the expected witness {unseen:?} was never reached")?;
-        }
-        write_steps(&mut out, &report.path, report.violation)?;
-        good &= report.violation.is_none() && report.unseen.is_empty();
+        all_states += report.states;
+        all_steps += report.steps;
+        good &= write_txn_report(&mut out, scenario.name, began, &report)?;
+    }
+    for scenario in locks {
+        let (began, report) = (Instant::now(), scenario.explore(threads));
+        all_states += report.states;
+        all_steps += report.steps;
+        good &= write_txn_report(&mut out, scenario.name, began, &report)?;
     }
     for scenario in rollbacks {
         let (began, report) = (Instant::now(), scenario.explore(threads));
@@ -162,6 +175,22 @@ fn explore(
     writeln!(out, "{:<28} {all_states:>11} {all_steps:>11} {:>8.1}", "all", began.elapsed().as_secs_f64())?;
     writeln!(out, "model: {}", if good { "every invariant holds in every state" } else { "FAILED" })?;
     Ok(good)
+}
+
+/// Prints the result of a scenario of either model of transactions. Returns true if it has passed.
+fn write_txn_report(
+    out: &mut impl Write,
+    name: &str,
+    began: Instant,
+    report: &txn::Report<impl Debug, impl Debug>,
+) -> io::Result<bool> {
+    let txn::Report { states, steps, .. } = report;
+    writeln!(out, "{name:<28} {states:>11} {steps:>11} {:>8.1}", began.elapsed().as_secs_f64())?;
+    for unseen in &report.unseen {
+        writeln!(out, "    the expected witness {unseen:?} was never reached")?;
+    }
+    write_steps(out, &report.path, report.violation.as_ref())?;
+    Ok(report.violation.is_none() && report.unseen.is_empty())
 }
 
 /// Prints the result of a scenario of history marks or of the vote ledger. Returns true if it has passed.
@@ -202,6 +231,10 @@ fn planted(threads: usize) -> io::Result<bool> {
     for mistake in txn::Mistake::value_variants() {
         let txn::Report { violation, path, .. } = mistake.search();
         good &= write_verdict(&mut out, &format!("txn {mistake:?}"), violation, mistake.planted().1, path.len())?;
+    }
+    for mistake in locking::Mistake::value_variants() {
+        let txn::Report { violation, path, .. } = mistake.search();
+        good &= write_verdict(&mut out, &format!("locking {mistake:?}"), violation, mistake.planted().1, path.len())?;
     }
     for mistake in marks::Mistake::value_variants() {
         let marks::Report { violation, path, .. } = mistake.search();

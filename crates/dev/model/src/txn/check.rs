@@ -48,15 +48,15 @@ impl Model for Exploration {
 
 /// The result of exploring a scenario.
 #[derive(Debug)]
-pub struct Report {
+pub struct Report<V = Violation, W = Witness> {
     /// The number of distinct states.
     pub states: usize,
     /// The number of transitions explored.
     pub steps: usize,
     /// The expected witnesses that were never reached.
-    pub unseen: Vec<Witness>,
+    pub unseen: Vec<W>,
     /// The first violation found.
-    pub violation: Option<Violation>,
+    pub violation: Option<V>,
     /// The actions that lead to the violation, each with the keys after it.
     pub path: Vec<String>,
 }

@@ -12,7 +12,7 @@ mod groups;
 mod invariants;
 mod mistake;
 mod scenario;
-mod state;
+pub(crate) mod state;
 
 pub use check::Report;
 pub use invariants::{Violation, Witness};

@@ -2,26 +2,26 @@
 
 use super::cut::Cut;
 
-pub(super) const KEYS: usize = 3;
+pub(crate) const KEYS: usize = 3;
 pub(super) const CLIENTS: usize = 3;
 pub(super) const GROUPS: usize = 3;
 /// A coordinator gives up after this many attempts.
 pub(super) const ATTEMPTS: usize = 3;
 
 /// A bit set of keys. The bit order is the ring order.
-pub(super) type Keys = u8;
+pub(crate) type Keys = u8;
 /// The value of each key, or 0 if it is absent. A value counts the adds of each client in two bits.
 pub(super) type Values = [u8; KEYS];
 
-pub(super) fn members(set: u8) -> impl Iterator<Item = usize> {
+pub(crate) fn members(set: u8) -> impl Iterator<Item = usize> {
     (0..8 - set.leading_zeros() as usize).filter(move |at| set >> at & 1 == 1)
 }
 
-pub(super) const fn first(keys: Keys) -> usize {
+pub(crate) const fn first(keys: Keys) -> usize {
     keys.trailing_zeros() as usize
 }
 
-pub(super) const fn last(keys: Keys) -> usize {
+pub(crate) const fn last(keys: Keys) -> usize {
     keys.ilog2() as usize
 }
 
