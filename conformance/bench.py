@@ -3,14 +3,14 @@
 import os
 import secrets
 import signal
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import httpx
 
-from driver import Call, Driver
-from faults import FaultProxy
+from driver import Call, Driver, Json
+from faults import FaultProxy, Kind, forward
 from harness import TIMEOUT, TOP, until
 from scatter_client import Client
 from secure_cluster import SecureCluster
@@ -78,6 +78,20 @@ class Bench(ExitStack):
         session, lock = self.campaign(driver, ttl)
         lock.result()
         return session, lock
+
+    @contextmanager
+    def paused(self, driver: Driver, kind: Kind, command: Json, skip: int = 0) -> Iterator[Call]:
+        """Starts a command, and holds back a request of this kind during the block. `skip` earlier ones pass."""
+        gate = self.proxy.gate()
+        self.proxy.inject(kind, [*[forward] * skip, gate.hold_request])
+        call = driver.start(**command)
+        gate.await_arrival()
+        yield call
+        gate.open()
+
+    def contents(self, prefix: str) -> dict[str, bytes]:
+        """Returns the stored values by their keys without the prefix."""
+        return {entry.key.removeprefix(prefix): entry.value for entry in self.store.snapshot(prefix)}
 
     def count(self) -> int:
         entry = self.store.get(self.counter)

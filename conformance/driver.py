@@ -70,9 +70,11 @@ class Call:
     def events(self) -> list[str]:
         return [item["kind"] for item in self.items]
 
+    def rows(self) -> list[Json]:
+        return [row for item in self.items for row in item.get("changes") or []]
+
     def changes(self) -> list[Change]:
-        rows = (row for item in self.items for row in item.get("changes") or [])
-        return [Change(row["key"], row["version"], row.get("value")) for row in rows]
+        return [Change(row["key"], row["version"], row.get("value")) for row in self.rows()]
 
     def states(self) -> list[dict[str, bytes]]:
         return [{row["key"]: row["value"] for row in item.get("entries") or []} for item in self.items]
@@ -102,9 +104,17 @@ def _encode(value: Any, name: str = "") -> Any:
         return {field: _encode(item, field) for field, item in value.items()}
     if isinstance(value, list):
         return [_encode(item, name) for item in value]
-    if name in (*KEY_FIELDS, "value"):
+    if name in (*KEY_FIELDS, "value", "meta"):
         return base64.b64encode(value if isinstance(value, bytes) else value.encode(errors="surrogateescape")).decode()
     return str(value) if name in WIDE_FIELDS else value
+
+
+def _to_bytes(text: str) -> bytes:
+    return base64.b64decode(text, validate=True)
+
+
+def _to_key(text: str) -> str:
+    return _to_bytes(text).decode(errors="surrogateescape")
 
 
 def _decode(fields: Json) -> Json:
@@ -112,9 +122,14 @@ def _decode(fields: Json) -> Json:
         if value is not None and name in WIDE_FIELDS:
             assert isinstance(value, str), f"`{name}` must be a string"
             fields[name] = int(value)
-        elif value is not None and name in ("key", "prefix", "value"):
-            data = base64.b64decode(value, validate=True)
-            fields[name] = data if name == "value" else data.decode(errors="surrogateescape")
+        elif value is not None and name in ("value", "meta"):
+            fields[name] = _to_bytes(value)
+        elif value is not None and name in ("key", "prefix"):
+            fields[name] = _to_key(value)
+        elif value is not None and name == "folders":
+            fields[name] = [*map(_to_key, value)]
+        elif value is not None and name == "results":
+            fields[name] = [_to_bytes(result) if isinstance(result, str) else result for result in value]
     return fields
 
 

@@ -14,8 +14,11 @@ from harness import TIMEOUT, until
 from proxy import Handler, Proxy
 from secure_cluster import SecureCluster
 
-Kind = Literal["read", "write", "lock", "open_session", "keep_alive", "end_session", "watch"]
+Kind = Literal[
+    "read", "write", "lock", "open_session", "keep_alive", "end_session", "watch", "open_cut", "renew_cut", "free_cut"
+]
 SESSION_KINDS: dict[str, Kind] = {"POST": "open_session", "PUT": "keep_alive", "DELETE": "end_session"}
+CUT_KINDS: dict[str, Kind] = {"POST": "open_cut", "PUT": "renew_cut", "DELETE": "free_cut"}
 # Turns the gateway's events and comments into the chunks that the client gets.
 Edit = Callable[[Iterator[bytes]], Iterable[bytes]]
 
@@ -59,6 +62,8 @@ class Exchange:
             return "watch"
         if self.path.startswith("/v1/sessions"):
             return SESSION_KINDS.get(method, "read")
+        if self.path.startswith("/v1/cuts"):
+            return CUT_KINDS.get(method, "read")
         if self.path.startswith("/v1/txn"):
             return "write" if any(step["op"] != "get" for step in json.loads(self.body).get("then") or []) else "read"
         if method == "PUT" and "If-None-Match" in self.headers and re.search("[?&]session=", self.path):

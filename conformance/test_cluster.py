@@ -6,6 +6,7 @@ from bench import Bench
 from dev_cluster import group_of, split
 from driver import Call, Driver, to_entry
 from secure_cluster import url
+from steps import add, put, scan, script
 
 BATCH = 12
 
@@ -44,6 +45,18 @@ def test_a_gateway_is_killed(bench: Bench) -> None:
     assert bench.proxy.seen("write")
 
 
+def mirror_transfers(bench: Bench, driver: Driver, source: str, target: str) -> None:
+    """Transfers between the only two keys of `config`. Each state of a mirror must have the same sum."""
+    before = {entry.key: int(entry.value) for entry in bench.store.snapshot(bench.config)}
+    mirror = driver.start("mirror", prefix=bench.config)
+    mirror.await_key(target, b"%d" % before[target])
+    for _ in range(BATCH):
+        driver.call(**script(add(source, -1), add(target, 1)))
+    mirror.await_key(target, b"%d" % (before[target] + BATCH))
+    sums = {sum(map(int, state.values())) for state in mirror.states()}
+    assert sums == {sum(before.values())}, "the client published part of a transaction"
+
+
 def test_a_group_splits(bench: Bench) -> None:
     driver, keys = bench.connect(), [bench.config + "a", bench.config + "z"]
     count_through(bench, driver, lambda: split(bench.cluster, bench.config + "m"))
@@ -52,3 +65,9 @@ def test_a_group_splits(bench: Bench) -> None:
     # A page ends with its group, although it is below the limit.
     rows = driver.call("scan", prefix=bench.config)["entries"]
     assert [to_entry(row).value for row in rows] == [b"0", b"36"]
+    mirror_transfers(bench, driver, *keys)
+    # An insert on either side of the boundary invalidates a scan of both groups.
+    for name in "by":
+        with bench.paused(driver, "write", script(scan(prefix=bench.config), put(bench.counter))) as call:
+            bench.store.put(bench.config + name, "")
+        assert call.result()["runs"] == 2

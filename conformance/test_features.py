@@ -1,8 +1,10 @@
 """Each feature on a healthy cluster."""
 
+import time
+
 import httpx
 
-from bench import Bench
+from bench import LONG_TTL, Bench
 from driver import Json, to_entry
 from harness import until
 from proxy import refusal
@@ -74,6 +76,66 @@ def test_a_scan_continues_after_an_empty_or_failed_page(bench: Bench) -> None:
     assert [row["key"] for row in rows] == [bench.config + "1", bench.config + "2"]
 
 
+def test_pages_and_folders(bench: Bench) -> None:
+    def listing(**fields: object) -> list[list[str]]:
+        """Returns the keys and folders of each page that has any."""
+        pages: list[list[str]] = []
+        while True:
+            page = driver.call("page", prefix=bench.config, **fields)
+            names = [*(row["key"] for row in page.get("entries") or []), *(page.get("folders") or [])]
+            pages.append([name.removeprefix(bench.config) for name in names])
+            if not page.get("cursor"):
+                return [names for names in pages if names]
+            fields["cursor"] = page["cursor"]
+
+    driver = bench.connect()
+    bench.store.commit(Op.put(bench.config + name, "") for name in ("a", "b/1", "b/2", "c", "\udcff/1"))
+    assert listing(limit=2) == [["a", "b/1"], ["b/2", "c"], ["\udcff/1"]]
+    assert listing(limit=3, reverse=True) == [["\udcff/1", "c", "b/2"], ["b/1", "a"]]
+    assert listing(delimiter=True) == [["a", "c", "b/", "\udcff/"]]
+    assert listing(delimiter=True, limit=1, start=bench.config + "b") == [["b/"], ["c"], ["\udcff/"]]
+
+
+def test_a_paged_snapshot_ignores_writers_and_is_freed(bench: Bench) -> None:
+    def await_frees(count: int) -> None:
+        until(lambda: len(bench.proxy.seen("free_cut", 204)) == count, "the release of the cut")
+
+    driver, keys = bench.connect(), [f"{bench.config}{number}" for number in range(6)]
+    command: Json = {"op": "scan", "prefix": bench.config, "snapshot": True, "page_size": 2}
+    bench.store.commit(Op.put(key, "old") for key in keys[:5])
+    entries = bench.store.snapshot(bench.config)
+    bench.proxy.inject("open_cut", [refusal(429, "too-many-cuts", 0)])
+    with bench.paused(driver, "read", command, skip=1) as call:
+        bench.store.commit([Op.put(keys[3], "new"), Op.delete(keys[4]), Op.put(keys[5], "new")])
+    assert [to_entry(row) for row in call.result()["entries"]] == entries
+    await_frees(1)
+    # The iteration also ends when the caller stops, when the caller cancels, and after an error.
+    assert [row["key"] for row in driver.call(**command, take=1)["entries"]] == keys[:1]
+    await_frees(2)
+    with bench.paused(driver, "read", command, skip=1) as call:
+        driver.cancel(call)
+        call.error("cancelled")
+    await_frees(3)
+    bench.proxy.inject("read", [refusal(410, "cut-lost")])
+    assert driver.start(**command).error("refused").problem == "cut-lost"
+    await_frees(4)
+
+
+def test_metadata_sizes_and_times(bench: Bench) -> None:
+    driver, keys, metas = bench.connect(), [bench.config + name for name in "abc"], [b"a b+\xff", b"\xfe", b""]
+    driver.call("put", key=keys[0], value=b"\xff23", meta=metas[0])
+    driver.call("commit", ops=[{"op": "put", "key": keys[1], "value": "1", "meta": metas[1]}])
+    driver.call("put", key=keys[2], value="")
+    assert driver.call("get", key=keys[0])["entry"]["meta"] == metas[0]
+    assert [row.get("meta") or b"" for row in driver.call("get_many", keys=keys)["entries"]] == metas
+    for op, keys_only in (("scan", False), ("scan", True), ("page", True)):
+        rows = driver.call(op, prefix=bench.config, keys_only=keys_only)["entries"]
+        assert [row.get("meta") or b"" for row in rows] == metas and [row["size"] for row in rows] == [3, 1, 0]
+        assert all(abs(row["modified_ms"] / 1000 - time.time()) < 86_400 and not row.get("session") for row in rows)
+    driver.start("delete", key=keys[0], when=[{"key": keys[0], "meta": metas[1]}]).error("condition_failed")
+    assert driver.call("delete", key=keys[0], when=[{"key": keys[0], "meta": metas[0]}])["deleted"]
+
+
 def test_prefix_deletes(bench: Bench) -> None:
     driver = bench.connect()
     bench.store.commit(Op.put(key, "1") for key in (bench.config + "a", bench.config + "b", bench.counter))
@@ -142,6 +204,44 @@ def test_watches_and_mirrors(bench: Bench) -> None:
         call.await_change(changes[-1][1])
     assert [*watch.changes()] == changes and [*single.changes()] == changes[::2]
     until(lambda: mirror.states()[-1] == {second: b""}, "the mirror's last state")
+
+
+def test_watch_options_and_causes(bench: Bench) -> None:
+    driver, old, brief = bench.connect(), bench.config + "old", bench.config + "brief"
+    bench.store.put(old, "value")
+    watch = driver.start("watch", prefix=bench.config, from_now=True, keys_only=True)
+    whole = driver.start("watch", prefix=bench.config, whole=True)
+    watch.await_live()
+    whole.await_live()
+    bench.store.delete(old)
+    driver.call("put", key=brief, value="value", ttl_ms=1)
+    until(lambda: len(watch.rows()) >= 3, "the expiry")
+    causes = [(row["key"], row.get("cause") or None) for row in watch.rows()]
+    assert causes == [(old, "request"), (brief, None), (brief, "expired")]
+    assert not any(row.get("value") for row in watch.rows()) and not {"reset", "whole"} & {*watch.events()}
+    until(lambda: "whole" in whole.events(), "`whole`")
+
+
+def test_keys_can_outlive_their_session(bench: Bench) -> None:
+    driver = bench.connect()
+    session = driver.create("open_session", ttl_ms=LONG_TTL * 1000)
+    deleted, kept, delayed = (bench.config + name for name in ("deleted", "kept", "delayed"))
+    driver.call("put", key=deleted, value="", session=session, on_end="delete")
+    driver.call("put", key=kept, value="", session=session, on_end="keep")
+    driver.call("commit", ops=[{"op": "put", "key": delayed, "value": "", "session": session, "on_end": 3_600_000}])
+    driver.call("put", key=kept, value="new", retain_session=True)
+    driver.call("commit", ops=[{"op": "put", "key": deleted, "value": "new", "retain_session": True}])
+    rows = [driver.call("get", key=kept)["entry"], *driver.call("scan", prefix=bench.config)["entries"]]
+    assert [row["session"] for row in rows] == [session.result()["session_id"]] * 4
+    watch = driver.start("watch", prefix=bench.config, from_now=True)
+    watch.await_live()
+    driver.call("end_session", session=session)
+    until(lambda: len(watch.rows()) >= 3, "the end of each binding")
+    assert {row["key"]: row["cause"] for row in watch.rows() if row.get("cause")} == {deleted: "session"}
+    assert not any(row.get("session") for row in watch.rows())
+    assert bench.contents(bench.config) == {"kept": b"new", "delayed": b""}
+    assert driver.call("ttl", key=kept).get("ttl_ms") is None
+    assert 3_000_000 < driver.call("ttl", key=delayed)["ttl_ms"] < 3_601_000
 
 
 def test_a_session_owns_its_keys_and_locks(bench: Bench) -> None:

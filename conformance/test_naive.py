@@ -33,6 +33,7 @@ FAILURES: dict[Callable[[Bench], None], str] = {
     watches.test_a_watch_resumes_from_its_cursor: "skipped or repeated changes",
     watches.test_a_reset_forgets_all_keys: "a deleted key outlived the reset",
     watches.test_a_mirror_publishes_only_when_live: "published a partial state",
+    watches.test_a_mirror_publishes_whole_transactions: "published part of a transaction",
     watches.test_errors_arrive_inside_a_200: "ignored a permanent error",
     watches.test_base64_fields_are_decoded: "`watch` ended.*KeyError",
 }
@@ -56,6 +57,6 @@ def test_its_fence_stops_a_paused_leader(bench: Bench) -> None:
 def test_the_readme_names_a_test_for_each_rule() -> None:
     directory = Path(__file__).parent
     readme, code = (directory / "README.md").read_text(), "".join(map(Path.read_text, directory.glob("test_*.py")))
-    assert re.findall(r"^\| (\d+) \|.*`test_\w+`", readme, re.MULTILINE) == [str(rule) for rule in range(1, 25)]
+    assert re.findall(r"^\| (\d+) \|.*`test_\w+`", readme, re.MULTILINE) == [str(rule) for rule in range(1, 27)]
     for name in re.findall(r"`(test_\w+)`", readme):
         assert f"def {name}(" in code

@@ -16,6 +16,10 @@ def is_change(event: bytes) -> bool:
     return event.startswith(b"event: changes")
 
 
+def identity_of(event: bytes) -> bytes:
+    return next((line for line in event.split(b"\n") if line.startswith(b"id:")), b"")
+
+
 def end_at_a_change(events: Iterator[bytes]) -> Iterator[bytes]:
     return takewhile(lambda event: not is_change(event), events)
 
@@ -36,7 +40,7 @@ def close_at_a_change(status: int, kind: str, retry_after: int | None = None) ->
     def edit(events: Iterator[bytes]) -> Iterator[bytes]:
         identity = b""
         for event in end_at_a_change(events):
-            identity = next((line for line in event.split(b"\n") if line.startswith(b"id:")), identity)
+            identity = identity_of(event) or identity
             yield event
         problem = json.dumps(refusal(status, kind, retry_after).json()).encode()
         yield b"event: closed\n%s\ndata: %s\n\n" % (identity, problem)
@@ -130,6 +134,54 @@ def test_a_mirror_publishes_only_when_live(bench: Bench) -> None:
     mirror.await_key(*max(new.items()))
     is_complete = all(state == old for state in early) and all(state in (old, new) for state in mirror.states())
     assert is_complete, "the client published a partial state"
+
+
+def until_the_first_piece(events: Iterator[bytes]) -> Iterator[bytes]:
+    """Ends after the first event of the transaction of `rewrite_under_a_mirror`."""
+    for event in events:
+        yield event
+        if b"new" * 100 in event:
+            return
+
+
+def rewrite_under_a_mirror(bench: Bench, gate: Gate) -> None:
+    """Commits a transaction that needs several events. The stream must stop at `gate` before the state is whole."""
+    keys = [f"{bench.config}{number:03}" for number in range(200)]
+    old, new = dict.fromkeys(keys, b"old"), dict.fromkeys(keys, b"new" * 300)
+    bench.store.commit(Op.put(key, value) for key, value in old.items())
+    driver = bench.connect()
+    mirror = driver.start("mirror", prefix=bench.config)
+    mirror.await_key(keys[-1], b"old")
+    bench.store.commit(Op.put(key, value) for key, value in new.items())
+    gate.await_arrival()
+    # This round trip gives the client an occasion to publish too early.
+    driver.call("get", key=bench.counter)
+    early = mirror.states()
+    gate.open()
+    mirror.await_key(keys[-1], new[keys[-1]])
+    is_whole = all(state == old for state in early) and all(state in (old, new) for state in mirror.states())
+    assert is_whole, "the client published part of a transaction"
+
+
+def test_a_mirror_publishes_whole_transactions(bench: Bench) -> None:
+    def pause_with_progress(events: Iterator[bytes]) -> Iterator[bytes]:
+        identity = b""
+        for event in until_the_first_piece(events):
+            identity = identity_of(event) or identity
+            yield event
+        yield b"event: progress\n%s\ndata: {}\n\n" % identity
+        gate.stop()
+        yield from events
+
+    gate = bench.proxy.gate()
+    bench.proxy.inject("watch", [edit_events(pause_with_progress)])
+    rewrite_under_a_mirror(bench, gate)
+
+
+def test_a_reconnected_mirror_waits_for_live(bench: Bench) -> None:
+    gate = bench.proxy.gate()
+    bench.proxy.inject("watch", [edit_events(until_the_first_piece), edit_events(gate.hold_live)])
+    rewrite_under_a_mirror(bench, gate)
 
 
 def test_errors_arrive_inside_a_200(bench: Bench) -> None:
