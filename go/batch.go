@@ -15,7 +15,7 @@ const maxSteps = 1000
 // A batch is one request to /v1/txn. The server tests the fences, then unchanged, and then when.
 type batch struct {
 	fences []*Lock
-	// unchanged holds the versions that a transaction has read.
+	// unchanged holds the versions and pages that a transaction has read.
 	unchanged []Condition
 	when      []Condition
 	ops       []Op
@@ -61,7 +61,7 @@ func (c *Client) run(ctx context.Context, b batch) (batchReply, error) {
 	case result.Failed < len(b.fences):
 		return batchReply{}, b.fences[result.Failed].noteFalseFence(c)
 	case index < 0:
-		return batchReply{}, ErrConflict
+		return batchReply{}, conflictError{b.unchanged[result.Failed-len(b.fences)].key}
 	default:
 		return batchReply{}, &ConditionError{index, b.when[index].key}
 	}

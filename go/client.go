@@ -19,6 +19,7 @@ type Client struct {
 	wallClock      func() time.Time
 	// tokenRefusal, unless it is nil, is the error of every attempt that has a token.
 	tokenRefusal error
+	turns        turnQueues
 
 	// Close ends the first two scopes at once, and the last one after maxCleanupWait.
 	calls, sessions, cleanups scope

@@ -8,6 +8,11 @@
 // If the error of a write matches [ErrUnknownOutcome], the write may have been applied, or may be applied later. After
 // any other error, nothing was written. This also holds if the context ends during the call.
 //
+// # Ranges
+//
+// [Client.Scan] iterates over a range, on request at one moment, and [Client.Page] reads one page of keys and folders.
+// [Tx.Scan], [IfEmpty] and [IfUnchanged] make a write depend on a range.
+//
 // # Locks
 //
 // [Client.WithLock] runs a function while it holds a lock. The function's context ends as soon as another process could
@@ -17,5 +22,5 @@
 // # Changes
 //
 // [Client.Watch] iterates over the changes of a range, and [Client.Mirror] keeps a copy of a prefix in memory. Both
-// resume by themselves after an outage.
+// resume by themselves after an outage. A mirror shows only whole transactions.
 package scatter

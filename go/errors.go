@@ -43,17 +43,29 @@ var (
 type ConditionError struct {
 	// Index counts from 0: first the conditions of the call, and then those of its operations.
 	Index int
-	Key   string
+	// Key is the prefix or start for [IfEmpty], and empty for [IfUnchanged].
+	Key string
 }
 
 func (e *ConditionError) Error() string {
+	if e.Key == "" {
+		return fmt.Sprintf("scatter: condition %d is false", e.Index)
+	}
 	return fmt.Sprintf("scatter: condition %d, on the key %q, is false", e.Index, e.Key)
 }
 
 // Unwrap returns [ErrConditionFailed].
 func (e *ConditionError) Unwrap() error { return ErrConditionFailed }
 
-// RefusedError is an error response that a retry cannot overcome.
+// A conflictError names the key that a transaction has lost on. The key is empty for a range.
+type conflictError struct{ key string }
+
+func (conflictError) Error() string { return ErrConflict.Error() }
+
+func (conflictError) Unwrap() error { return ErrConflict }
+
+// RefusedError is an error response that a retry cannot overcome. A [Tx] also returns one in place of the servers, for
+// an impossible add or for scans beyond their limits.
 type RefusedError struct {
 	// Status is the HTTP status.
 	Status int

@@ -14,19 +14,17 @@ const maxConfirmationAge = 15 * time.Second
 
 // Mirror is a copy of a prefix, which a goroutine keeps up to date. It is safe for concurrent use.
 //
-// A mirror never shows a partial listing, and keeps its last state during an outage. A transaction can appear in
-// several steps if it spans groups or exceeds 63 KiB, so keep settings that must change together in one value.
+// A mirror shows only whole transactions, never shows a partial listing, and keeps its last state during an outage.
 type Mirror struct {
 	client *Client
 	life   scope
 	task   *task
+	// draft has the changes that may not be whole yet. Only the goroutine uses it.
+	draft draft
 
 	mu sync.Mutex
-	// state is nil until the first listing is complete. It is copied before a change if a reader has it.
-	state    map[string][]byte
-	isShared bool
-	// listing replaces state once it is complete.
-	listing map[string][]byte
+	// state is nil until the first listing is complete.
+	state *mirrorState
 	// changed is closed and replaced when state changes.
 	changed      chan struct{}
 	isLive       bool
@@ -34,11 +32,18 @@ type Mirror struct {
 	interruption error
 }
 
+// A mirrorState is one published state in both of its forms.
+type mirrorState struct {
+	view View
+	// asMap copies the view on its first call.
+	asMap func() map[string][]byte
+}
+
 // Mirror starts to mirror a prefix. The mirror runs until it or the client is closed, or a server refuses it for good.
 func (c *Client) Mirror(prefix string) *Mirror {
-	m := &Mirror{client: c, life: newScope(c.calls), listing: map[string][]byte{}, changed: make(chan struct{})}
+	m := &Mirror{client: c, life: newScope(c.calls), changed: make(chan struct{})}
 	m.task = c.spawn(func() error {
-		for event, err := range c.Watch(m.life, WatchQuery{Prefix: prefix}) {
+		for event, err := range c.Watch(m.life, WatchQuery{Prefix: prefix, Whole: true}) {
 			if err != nil {
 				m.life.cancel(err)
 			} else {
@@ -50,21 +55,48 @@ func (c *Client) Mirror(prefix string) *Mirror {
 	return m
 }
 
-// State returns the values by their whole keys. It waits for the first complete listing, and afterwards returns at
-// once. The map never changes, and the caller must not modify it or its values. Once the mirror has ended, State
-// returns the cause.
-func (m *Mirror) State(ctx context.Context) (map[string][]byte, error) {
+// View returns the current state without copying it. It waits for the first complete listing, and afterwards returns at
+// once. Once the mirror has ended, View returns the cause.
+func (m *Mirror) View(ctx context.Context) (View, error) {
 	state, _, err := m.next(ctx, nil)
-	return state, err
+	if err != nil {
+		return View{}, err
+	}
+	return state.view, nil
 }
 
-// States iterates over the results of State: the current one, and then a new one after each change. A slow reader skips
+// Views iterates over the results of View: the current one, and then a new one after each change. A slow reader skips
 // states. The last item is an error, when the context or the mirror ends.
+func (m *Mirror) Views(ctx context.Context) iter.Seq2[View, error] {
+	return followMirror(ctx, m, func(state *mirrorState) View { return state.view })
+}
+
+// State is like [Mirror.View], but returns a map of the values by their whole keys. The map never changes, and the
+// caller must not modify it or its values. The first call after a change copies all keys, so prefer View for a large
+// prefix.
+func (m *Mirror) State(ctx context.Context) (map[string][]byte, error) {
+	state, _, err := m.next(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	return state.asMap(), nil
+}
+
+// States is like [Mirror.Views], but iterates over the results of State.
 func (m *Mirror) States(ctx context.Context) iter.Seq2[map[string][]byte, error] {
-	return func(yield func(map[string][]byte, error) bool) {
+	return followMirror(ctx, m, func(state *mirrorState) map[string][]byte { return state.asMap() })
+}
+
+func followMirror[T any](ctx context.Context, m *Mirror, form func(*mirrorState) T) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
 		for changed := (<-chan struct{})(nil); ; {
 			state, next, err := m.next(ctx, changed)
-			if !yield(state, err) || err != nil {
+			if err != nil {
+				var none T
+				yield(none, err)
+				return
+			}
+			if !yield(form(state), nil) {
 				return
 			}
 			changed = next
@@ -87,7 +119,7 @@ func (m *Mirror) Close() {
 }
 
 // next waits for changed, unless that is nil, and for a complete state. It also returns the signal of the next change.
-func (m *Mirror) next(ctx context.Context, changed <-chan struct{}) (map[string][]byte, <-chan struct{}, error) {
+func (m *Mirror) next(ctx context.Context, changed <-chan struct{}) (*mirrorState, <-chan struct{}, error) {
 	for {
 		if changed != nil {
 			select {
@@ -98,7 +130,7 @@ func (m *Mirror) next(ctx context.Context, changed <-chan struct{}) (map[string]
 		}
 		m.mu.Lock()
 		state, interruption := m.state, m.interruption
-		changed, m.isShared = m.changed, true
+		changed = m.changed
 		m.mu.Unlock()
 
 		switch err := contextError(ctx); {
@@ -115,6 +147,13 @@ func (m *Mirror) next(ctx context.Context, changed <-chan struct{}) (map[string]
 }
 
 func (m *Mirror) apply(event Event) {
+	for _, change := range event.Changes {
+		if change.Deleted {
+			m.draft.delete(change.Key)
+		} else {
+			m.draft.put(change.Key, change.Value)
+		}
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.interruption = event.Cause
@@ -122,39 +161,30 @@ func (m *Mirror) apply(event Event) {
 	case EventInterrupted:
 		m.isLive = false
 	case EventReset:
-		m.isLive, m.listing = false, map[string][]byte{}
+		m.isLive, m.draft = false, draft{}
 	case EventProgress:
 		m.confirmed = m.client.startStopwatch()
 	case EventLive:
 		m.isLive, m.confirmed = true, m.client.startStopwatch()
-		if m.listing != nil {
-			m.publish(m.listing)
-			m.listing = nil
+		m.publish()
+	case EventWhole:
+		if m.isLive {
+			m.publish()
 		}
 	case EventChanges:
-		switch {
-		case m.listing != nil:
-			applyChanges(m.listing, event.Changes)
-		case m.isShared:
-			m.publish(applyChanges(maps.Clone(m.state), event.Changes))
-		default:
-			m.publish(applyChanges(m.state, event.Changes))
-		}
 	}
 }
 
-func (m *Mirror) publish(state map[string][]byte) {
+func (m *Mirror) publish() {
+	view := m.draft.freeze()
+	if m.state != nil && m.state.view == view {
+		return
+	}
+	m.state = &mirrorState{view, sync.OnceValue(func() map[string][]byte {
+		values := make(map[string][]byte, view.Len())
+		maps.Insert(values, view.All())
+		return values
+	})}
 	close(m.changed)
-	m.state, m.isShared, m.changed = state, false, make(chan struct{})
-}
-
-func applyChanges(state map[string][]byte, changes []Change) map[string][]byte {
-	for _, change := range changes {
-		if change.Deleted {
-			delete(state, change.Key)
-		} else {
-			state[change.Key] = change.Value
-		}
-	}
-	return state
+	m.changed = make(chan struct{})
 }

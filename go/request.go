@@ -64,7 +64,7 @@ func (c *Client) call(ctx context.Context, r *request) (*reply, error) {
 	}
 	// These errors are stored under the idempotency key, so they are the outcome of all attempts. Any other refusal
 	// describes only its own attempt.
-	if kind := refusalKind(err); r.isWrite && isInDoubt && kind != "condition-failed" && kind != "add-failed" {
+	if kind := refusalKind(err); r.isWrite && isInDoubt && kind != "condition-failed" && kind != addFailed {
 		return nil, unknownOutcome(err)
 	}
 	return nil, err

@@ -25,6 +25,11 @@ type WatchQuery struct {
 	Segment string
 	// KeysOnly omits the values.
 	KeysOnly bool
+	// FromNow skips the current keys, so the watch begins with [EventLive]. A later gap still causes [EventReset].
+	FromNow bool
+	// Whole makes [EventLive] and [EventWhole] mark the points at which the changes so far contain only whole
+	// transactions. After an interruption, changes can then repeat, and nothing is whole until the next EventLive.
+	Whole bool
 	// After is the ID of an event of an earlier watch of the same keys. The watch continues after that event.
 	After string
 }
@@ -40,6 +45,8 @@ const (
 	EventChanges EventKind = "changes"
 	// EventLive means that the watch has caught up.
 	EventLive EventKind = "live"
+	// EventWhole means that the changes so far contain only whole transactions. It needs [WatchQuery.Whole].
+	EventWhole EventKind = "whole"
 	// EventProgress confirms every 10 seconds that the server reaches the cluster.
 	EventProgress EventKind = "progress"
 	// EventInterrupted means that the client is reconnecting. The reader's data may be outdated until EventLive.
@@ -56,23 +63,41 @@ type Event struct {
 	Cause error
 }
 
+// DeleteCause tells why a key was deleted.
+type DeleteCause string
+
+// The causes of deletions.
+const (
+	// DeletedByRequest means that a client deleted the key.
+	DeletedByRequest DeleteCause = "request"
+	// DeletedByExpiry means that the key's TTL has passed.
+	DeletedByExpiry DeleteCause = "expired"
+	// DeletedBySession means that the key's session has ended.
+	DeletedBySession DeleteCause = "session"
+)
+
 // Change is a put or a delete of one key.
 type Change struct {
-	Key     string
-	Version uint64
-	// Value is nil for a delete.
-	Value   []byte
+	// Entry has only Key and Version for a delete.
+	Entry
 	Deleted bool
+	// Cause is empty for a put.
+	Cause DeleteCause
 }
 
 // Watch iterates over the current keys and then over all changes. Each key's changes arrive once and in order, unless
-// [EventReset] announces a gap.
+// [EventReset] announces a gap or [WatchQuery.Whole] is set.
 //
 // The watch resumes through outages of any length. Its last item is an error: the end of the context, or a refusal that
 // a retry cannot overcome. Each loop has its own connection, which closes when the loop ends.
 func (c *Client) Watch(ctx context.Context, query WatchQuery) iter.Seq2[Event, error] {
-	path := "/v1/watch?from=state" + parameter("key", query.Key) + parameter("segment", query.Segment) +
-		Range{query.Prefix, query.Start, query.End}.parameters() + switchParameter("keys_only", query.KeysOnly)
+	from := "state"
+	if query.FromNow {
+		from = "now"
+	}
+	path := "/v1/watch?from=" + from + parameter("key", query.Key) + parameter("segment", query.Segment) +
+		Range{query.Prefix, query.Start, query.End}.parameters() +
+		switchParameter("keys_only", query.KeysOnly) + switchParameter("whole", query.Whole)
 	return func(yield func(Event, error) bool) {
 		ctx, cancel := endWith(ctx, c.calls)
 		defer cancel()
@@ -135,7 +160,7 @@ func (w *watcher) follow(ctx context.Context, a *attempt) *failure {
 			return f
 		}
 		switch event.Kind {
-		case EventReset, EventChanges, EventLive, EventProgress:
+		case EventReset, EventChanges, EventLive, EventWhole, EventProgress:
 			w.after, w.route = event.ID, w.client.newRoute()
 			if !w.yield(event, nil) {
 				return nil
@@ -189,10 +214,12 @@ func (m message) decode() (Event, *failure) {
 	}
 	event := Event{Kind: EventKind(m.event), ID: m.id}
 	for _, row := range data.Changes {
-		entry := row.entry()
-		change := Change{Key: entry.Key, Version: entry.Version, Deleted: row.isDeleted()}
-		if !change.Deleted {
-			change.Value = entry.Value
+		change := Change{Entry: row.entry(), Deleted: row.isDeleted()}
+		if change.Deleted {
+			change.Entry = Entry{Key: change.Key, Version: change.Version}
+			if err := json.Unmarshal(row.Deleted, &change.Cause); err != nil {
+				return Event{}, malformed(err)
+			}
 		}
 		event.Changes = append(event.Changes, change)
 	}

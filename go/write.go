@@ -9,8 +9,9 @@ import (
 	"slices"
 )
 
-// Put stores a value, and returns its version. It removes an earlier TTL or session of the key. The servers limit a
-// value to api.maximum_value_bytes, which is 1 MiB by default, and Put takes at most 4 MiB whatever that setting is.
+// Put stores a value, and returns its version. It removes the earlier TTL, metadata and session of the key.
+//
+// A value may have 1 MiB by default. The servers' api.maximum_value_bytes can raise that limit for Put up to 4 MiB.
 func (c *Client) Put(ctx context.Context, key string, value []byte, options ...Option) (version uint64, err error) {
 	result, err := c.Commit(ctx, []Op{OpPut(key, value, options...)})
 	return result.Version, err
