@@ -45,10 +45,12 @@ func (d *driver) execute(ctx context.Context, c command) (object, error) {
 			cancel()
 		}
 		return object{}, nil
-	case "get", "get_many", "ttl", "scan", "snapshot", "usage":
+	case "get", "get_many", "ttl", "scan", "page", "snapshot", "usage":
 		return d.read(ctx, c)
 	case "put", "delete", "add", "delete_prefix", "commit", "transact":
 		return d.write(ctx, c)
+	case "script":
+		return d.script(ctx, c)
 	case "watch":
 		return object{}, d.watch(ctx, c)
 	case "mirror":
@@ -82,16 +84,17 @@ func (d *driver) read(ctx context.Context, c command) (object, error) {
 		return object{"ttl_ms": ttl.Milliseconds()}, err
 	case "scan":
 		entries := []object{}
-		for entry, err := range d.client.Scan(ctx, scatter.ScanQuery{
-			Prefix: string(c.Prefix), Start: string(c.Start), End: string(c.End),
-			Reverse: c.Reverse, KeysOnly: c.KeysOnly, PageSize: c.PageSize,
-		}) {
+		for entry, err := range d.client.Scan(ctx, c.scanQuery()) {
 			if err != nil {
 				return nil, err
 			}
-			entries = append(entries, describeEntry(entry))
+			if entries = append(entries, describeEntry(entry)); c.Take != nil && len(entries) >= *c.Take {
+				return object{"entries": entries[:*c.Take]}, nil
+			}
 		}
 		return object{"entries": entries}, nil
+	case "page":
+		return d.page(ctx, c)
 	case "snapshot":
 		entries, err := d.client.Snapshot(ctx, scatter.Range{Prefix: string(c.Prefix)})
 		return object{"entries": convertAll(entries, describeEntry)}, err
@@ -102,6 +105,22 @@ func (d *driver) read(ctx context.Context, c command) (object, error) {
 	}
 }
 
+func (d *driver) page(ctx context.Context, c command) (object, error) {
+	query := scatter.PageQuery{
+		Prefix: string(c.Prefix), Start: string(c.Start), End: string(c.End),
+		Reverse: c.Reverse, KeysOnly: c.KeysOnly, Limit: c.Limit, Cursor: c.Cursor, Seen: c.Seen,
+	}
+	if c.Delimiter {
+		query.Delimiter = "/"
+	}
+	page, err := d.client.Page(ctx, query)
+	return object{
+		"entries": convertAll(page.Entries, describeEntry),
+		"folders": convertAll(page.Folders, func(folder string) []byte { return []byte(folder) }),
+		"cursor":  orNull(page.Cursor), "seen": orNull(page.Seen),
+	}, err
+}
+
 func (d *driver) options(c command) []scatter.Option {
 	options := convertAll(c.When, func(when condition) scatter.Option { return when.convert() })
 	if c.TTL != nil {
@@ -109,6 +128,20 @@ func (d *driver) options(c command) []scatter.Option {
 	}
 	if c.Session != nil {
 		options = append(options, scatter.WithSession(d.session(c).ID()))
+	}
+	if c.RetainSession {
+		options = append(options, scatter.RetainSession())
+	}
+	if c.Meta != nil {
+		options = append(options, scatter.WithMeta(c.Meta))
+	}
+	switch delay, isDelay := c.OnEnd.(float64); {
+	case isDelay:
+		options = append(options, scatter.OnEndExpire(milliseconds(delay).duration()))
+	case c.OnEnd == "keep":
+		options = append(options, scatter.OnEndKeep())
+	case c.OnEnd == "delete":
+		options = append(options, scatter.OnEndDelete())
 	}
 	return options
 }
@@ -168,7 +201,10 @@ func addAll(ctx context.Context, tx *scatter.Tx, adds []command) error {
 }
 
 func (d *driver) watch(ctx context.Context, c command) error {
-	query := scatter.WatchQuery{Key: string(c.Key), Prefix: string(c.Prefix), After: c.After}
+	query := scatter.WatchQuery{
+		Key: string(c.Key), Prefix: string(c.Prefix), After: c.After,
+		FromNow: c.FromNow, KeysOnly: c.KeysOnly, Whole: c.Whole,
+	}
 	for event, err := range d.client.Watch(ctx, query) {
 		switch {
 		case err != nil:
@@ -186,13 +222,13 @@ func (d *driver) watch(ctx context.Context, c command) error {
 func (d *driver) mirror(ctx context.Context, c command) error {
 	mirror := d.client.Mirror(string(c.Prefix))
 	defer mirror.Close()
-	for state, err := range mirror.States(ctx) {
+	for view, err := range mirror.Views(ctx) {
 		if err != nil {
 			return err
 		}
 		entries := []object{}
-		for key, value := range state {
-			entries = append(entries, object{"key": []byte(key), "value": value})
+		for key, value := range view.All() {
+			entries = append(entries, describePair(key, value))
 		}
 		d.send(c.ID, "item", object{"entries": entries})
 	}

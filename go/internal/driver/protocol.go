@@ -10,7 +10,7 @@ import (
 	"scatter.invalid/scatter"
 )
 
-// A command has the fields of all commands. An operation of a commit is a command without an ID.
+// A command has the fields of all commands. An operation of a commit or a step of a script is a command without an ID.
 type command struct {
 	ID int    `json:"id"`
 	Op string `json:"op"`
@@ -30,16 +30,38 @@ type command struct {
 	PageSize int      `json:"page_size"`
 	After    string   `json:"after"`
 
+	Limit     int    `json:"limit"`
+	Take      *int   `json:"take"`
+	Cursor    string `json:"cursor"`
+	Delimiter bool   `json:"delimiter"`
+	Seen      bool   `json:"seen"`
+	Snapshot  bool   `json:"snapshot"`
+	FromNow   bool   `json:"from_now"`
+	Whole     bool   `json:"whole"`
+
 	Value []byte        `json:"value"`
 	By    int64         `json:"by,string"`
 	TTL   *milliseconds `json:"ttl_ms"`
 	When  []condition   `json:"when"`
 	Ops   []command     `json:"ops"`
+	Steps []command     `json:"steps"`
+
+	Meta []byte `json:"meta"`
+	// OnEnd is a word, or a number of milliseconds.
+	OnEnd         any  `json:"on_end"`
+	RetainSession bool `json:"retain_session"`
 
 	Target  int  `json:"target"`
 	Lock    int  `json:"lock"`
 	Session *int `json:"session"`
 	Fence   *int `json:"fence"`
+}
+
+func (c command) scanQuery() scatter.ScanQuery {
+	return scatter.ScanQuery{
+		Prefix: string(c.Prefix), Start: string(c.Start), End: string(c.End),
+		Reverse: c.Reverse, KeysOnly: c.KeysOnly, PageSize: c.PageSize, Limit: c.Limit, Snapshot: c.Snapshot,
+	}
 }
 
 type milliseconds float64
@@ -55,6 +77,10 @@ type condition struct {
 	Value   []byte  `json:"value"`
 	AtLeast *int64  `json:"at_least,string"`
 	AtMost  *int64  `json:"at_most,string"`
+	Meta    []byte  `json:"meta"`
+
+	Empty     *struct{ Prefix, Start, End []byte } `json:"empty"`
+	Unchanged *string                              `json:"unchanged"`
 }
 
 func (c condition) convert() scatter.Condition {
@@ -69,6 +95,13 @@ func (c condition) convert() scatter.Condition {
 		return scatter.IfAtLeast(key, *c.AtLeast)
 	case c.AtMost != nil:
 		return scatter.IfAtMost(key, *c.AtMost)
+	case c.Meta != nil:
+		return scatter.IfMeta(key, c.Meta)
+	case c.Empty != nil:
+		keys := scatter.Range{Prefix: string(c.Empty.Prefix), Start: string(c.Empty.Start), End: string(c.Empty.End)}
+		return scatter.IfEmpty(keys)
+	case c.Unchanged != nil:
+		return scatter.IfUnchanged(*c.Unchanged)
 	default:
 		return scatter.IfValue(key, c.Value)
 	}
@@ -82,12 +115,30 @@ func convertAll[A, B any](items []A, convert func(A) B) []B {
 	return converted
 }
 
+func orNull(text string) any {
+	if text == "" {
+		return nil
+	}
+	return text
+}
+
+func describePair(key string, value []byte) object { return object{"key": []byte(key), "value": value} }
+
 func describeEntry(entry scatter.Entry) object {
-	return object{"key": []byte(entry.Key), "version": fmt.Sprint(entry.Version), "value": entry.Value}
+	return object{
+		"key": []byte(entry.Key), "version": fmt.Sprint(entry.Version), "value": entry.Value,
+		"meta": append([]byte{}, entry.Meta...), "session": orNull(entry.Session),
+		"size": entry.Size, "modified_ms": entry.Modified.UnixMilli(),
+	}
 }
 
 func describeChange(change scatter.Change) object {
-	return describeEntry(scatter.Entry{Key: change.Key, Version: change.Version, Value: change.Value})
+	described := describeEntry(change.Entry)
+	if change.Deleted {
+		described["cause"] = change.Cause
+		delete(described, "modified_ms")
+	}
+	return described
 }
 
 var errorKinds = []struct {
