@@ -43,6 +43,49 @@ func Example() {
 	// users/ada is admin
 }
 
+func ExampleClient_Page() {
+	ctx, client := context.Background(), connect()
+	defer client.Close()
+	_, err := client.Commit(ctx, []scatter.Op{
+		scatter.OpPut("photos/2026/beach.png", []byte("sand")),
+		scatter.OpPut("photos/index", []byte("beach"), scatter.WithMeta([]byte("text/plain"))),
+	})
+	check(err)
+
+	query := scatter.PageQuery{Prefix: "photos/", Delimiter: "/", KeysOnly: true}
+	for {
+		page, err := client.Page(ctx, query)
+		check(err)
+		for _, folder := range page.Folders {
+			fmt.Println(folder)
+		}
+		for _, entry := range page.Entries {
+			fmt.Printf("%s: %d bytes of %s\n", entry.Key, entry.Size, entry.Meta)
+		}
+		if query.Cursor = page.Cursor; query.Cursor == "" {
+			break
+		}
+	}
+	// Output:
+	// photos/2026/
+	// photos/index: 5 bytes of text/plain
+}
+
+func ExampleClient_Scan_snapshot() {
+	ctx, client := context.Background(), connect()
+	defer client.Close()
+	_, err := client.Put(ctx, "logs/1", []byte("started"))
+	check(err)
+
+	total := 0
+	for entry, err := range client.Scan(ctx, scatter.ScanQuery{Prefix: "logs/", KeysOnly: true, Snapshot: true}) {
+		check(err)
+		total += entry.Size
+	}
+	fmt.Println(total)
+	// Output: 7
+}
+
 func ExampleClient_Commit() {
 	ctx, client := context.Background(), connect()
 	defer client.Close()
@@ -85,6 +128,34 @@ func ExampleClient_Transact() {
 	// Output: 77
 }
 
+func ExampleTx_Scan() {
+	ctx, client := context.Background(), connect()
+	defer client.Close()
+	_, err := client.Commit(ctx, []scatter.Op{
+		scatter.OpPut("tree/docs", nil), scatter.OpPut("counts/directories", []byte("1")),
+	})
+	check(err)
+
+	err = client.Transact(ctx, func(tx *scatter.Tx) error {
+		children, err := tx.Scan(ctx, scatter.ScanQuery{Prefix: "tree/docs/", Limit: 1})
+		if err != nil {
+			return err
+		}
+		if len(children) > 0 {
+			return errors.New("the directory is not empty")
+		}
+		tx.Delete("tree/docs")
+		tx.Add("counts/directories", -1)
+		return nil
+	})
+
+	check(err)
+	entry, err := client.Get(ctx, "counts/directories")
+	check(err)
+	fmt.Println(string(entry.Value))
+	// Output: 0
+}
+
 func ExampleClient_Watch() {
 	ctx, client := context.Background(), connect()
 	defer client.Close()
@@ -115,6 +186,22 @@ func ExampleClient_Mirror() {
 	check(err)
 	fmt.Println(string(state["flags/colour"]))
 	// Output: blue
+}
+
+func ExampleMirror_View() {
+	ctx, client := context.Background(), connect()
+	defer client.Close()
+	_, err := client.Put(ctx, "routes/eu/paris", []byte("10.0.0.7"))
+	check(err)
+
+	routes := client.Mirror("routes/")
+	defer routes.Close()
+	view, err := routes.View(ctx)
+	check(err)
+	for key, value := range view.Prefix("routes/eu/") {
+		fmt.Printf("%s: %s\n", key, value)
+	}
+	// Output: routes/eu/paris: 10.0.0.7
 }
 
 func ExampleClient_WithLock() {
