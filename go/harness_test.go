@@ -176,11 +176,13 @@ func (f *fake) is(err error, want ...error) {
 // steps describes the conditions and operations of a transaction, such as "if lock version=7; put key".
 func (r received) steps() string {
 	var lists map[string][]struct {
-		Op      string
-		Key     []byte `json:"key_base64"`
-		Version *uint64
-		Exists  *bool
-		TTL     *int64 `json:"ttl_ms"`
+		Op        string
+		Key       []byte `json:"key_base64"`
+		Version   *uint64
+		Exists    *bool
+		TTL       *int64 `json:"ttl_ms"`
+		By        *int64
+		Unchanged string
 	}
 	if err := json.Unmarshal([]byte(r.body), &lists); err != nil {
 		return err.Error()
@@ -188,6 +190,10 @@ func (r received) steps() string {
 	var steps []string
 	for _, s := range slices.Concat(lists["if"], lists["then"]) {
 		switch {
+		case s.Unchanged != "":
+			steps = append(steps, "if unchanged "+s.Unchanged)
+		case s.By != nil:
+			steps = append(steps, fmt.Sprintf("add %s %d", s.Key, *s.By))
 		case s.Version != nil:
 			steps = append(steps, fmt.Sprintf("if %s version=%d", s.Key, *s.Version))
 		case s.Exists != nil:

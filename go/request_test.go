@@ -248,7 +248,7 @@ func TestKeysMayHaveAnyBytes(t *testing.T) {
 		f.on("GET /v1/kv/", respond(200, "text", "ETag", `W/"7"`), refuse(404, "key-not-found"), respond(404, "nginx"))
 		entry, err := f.client.Get(f.Context(), key)
 		f.must(err)
-		f.equal(entry, Entry{key, 7, []byte("text")})
+		f.equal(entry, Entry{Key: key, Version: 7, Created: 7, Value: []byte("text"), Size: 4})
 		f.equal(f.seen("GET /v1/kv/")[0].rawQuery, "key=..%2Fa%2F%2F%2B%20%26%FF")
 		_, err = f.client.Get(f.Context(), key)
 		f.is(err, ErrNotFound)
@@ -269,8 +269,10 @@ func TestAScanContinuesAfterAnEmptyPage(t *testing.T) {
 			f.must(err)
 			entries = append(entries, entry)
 		}
-		f.equal(entries, []Entry{{"\xff", 1, []byte{0xfe}}, {"b", 2, nil}})
-		f.equal(f.seen("GET /v1/kv")[2].rawQuery, "limit=1000&prefix=a%20b&reverse=true&cursor=one")
+		f.equal(entries, []Entry{
+			{Key: "\xff", Version: 1, Created: 1, Value: []byte{0xfe}}, {Key: "b", Version: 2, Created: 2},
+		})
+		f.equal(f.seen("GET /v1/kv")[2].rawQuery, "limit=1000&cursor=one&reverse=true&prefix=a%20b")
 	})
 }
 

@@ -133,7 +133,7 @@ func TestAGuardedContextFencesEveryWrite(t *testing.T) {
 		f.must(errors.Join(putErr, addErr, deleteErr, transactErr, unfencedErr))
 		const fence = "if lock version=7; "
 		for i, want := range []string{
-			fence + "if a exists=false; put a", fence + "add b", fence + "delete c", fence + "put d", "put e",
+			fence + "if a exists=false; put a", fence + "add b 1", fence + "delete c", fence + "put d", "put e",
 		} {
 			f.equal(f.seen(txnRoute)[i].steps(), want)
 		}

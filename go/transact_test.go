@@ -50,7 +50,7 @@ func TestATransactionEnds(t *testing.T) {
 		f.is(f.client.Transact(f.Context(), readAndWrite), ErrUnknownOutcome)
 
 		f.is(f.client.Transact(f.Context(), func(tx *Tx) error {
-			f.on(txnRoute, succeed("null"), falseCondition(0))
+			f.on(txnRoute, succeed("null"), after(time.Second, falseCondition(0)))
 			return readAndWrite(tx)
 		}), ErrConflict)
 		f.equal(f.elapsed() >= defaultTimeout, true)

@@ -173,9 +173,9 @@ func (tx *Tx) Delete(key string) {
 	tx.write(key, nil, OpDelete(key))
 }
 
-// Add adds to a counter at the commit. It reads nothing, so it conflicts with no other transaction, unless this run also
-// reads or scans the key. Such a read shows the sum. An absent key counts as 0, and [WithTTL] applies only to it. A
-// condition, such as [IfAtMost], tests the stored value before the commit.
+// Add adds to a counter at the commit. It reads nothing, so it conflicts with no other transaction, unless this run
+// also reads or scans the key. Such a read shows the sum. An absent key counts as 0, and [WithTTL] applies only to it.
+// A condition, such as [IfAtMost], tests the stored value before the commit.
 //
 // If the value is not an integer or the sum is out of range, the transaction fails with a [*RefusedError] of the kind
 // "add-failed".

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
@@ -95,7 +96,8 @@ func TestAMirrorPublishesOnlyCompleteStates(t *testing.T) {
 		put := func(key string) string { return changes(key, `{"key": "`+key+`", "value": ""}`) }
 		f.on(watchRoute,
 			stream(reset, put("a")),
-			stream(put("b"), live, changes("d", `{"key": "a", "deleted": "request"}`), reset, put("c"), put("d"), live))
+			stream(put("b"), live, changes("d", `{"key": "a", "deleted": "request"}`), event("whole", "w", "{}"),
+				reset, put("c"), put("d"), live))
 		mirror := f.client.Mirror("")
 		var states []map[string][]byte
 		for state, err := range mirror.States(f.Context()) {
@@ -136,5 +138,53 @@ func TestAMirrorTellsWhenItIsStale(t *testing.T) {
 		time.Sleep(2 * maxBackoff)
 		_, err = mirror.State(f.Context())
 		f.equal(refusalKind(err), "forbidden")
+	})
+}
+
+func TestAMirrorPublishesOnlyWholeTransactions(t *testing.T) {
+	withFake(t, func(f *fake) {
+		live, whole := event("live", "l", "{}"), event("whole", "w", "{}")
+		put := func(key, value string) string { return changes(key, `{"key": "`+key+`", "value": "`+value+`"}`) }
+		f.on(watchRoute,
+			stream(event("reset", "r", "{}"), put("a", "0"), put("b", "0"), live,
+				put("a", "1"), event("progress", "p", "{}"), put("b", "1"), whole, whole, put("a", "2")),
+			stream(put("a", "2"), whole, put("b", "2"), live))
+		mirror := f.client.Mirror("")
+		var views []View
+		for view, err := range mirror.Views(f.Context()) {
+			f.must(err)
+			if views = append(views, view); len(views) == 3 {
+				break
+			}
+		}
+		for i, view := range views {
+			f.equal(fmt.Sprintf("%s", maps.Collect(view.All())), fmt.Sprintf("map[a:%d b:%d]", i, i))
+		}
+		f.equal(f.seen(watchRoute)[0].query.Get("whole"), true)
+
+		first, err := mirror.State(f.Context())
+		f.must(err)
+		second, err := mirror.State(f.Context())
+		f.must(err)
+		f.equal(fmt.Sprintf("%p", first), fmt.Sprintf("%p", second))
+	})
+}
+
+func TestAWatchFromNowReportsCauses(t *testing.T) {
+	withFake(t, func(f *fake) {
+		rows := `{"key": "a", "version": 3, "deleted": "session"}, {"key": "b", "bytes": 5, "meta": "m", "session": "s"}`
+		f.on(watchRoute, stream(changes("1", rows)+event("whole", "2", "{}")))
+		var all []Change
+		for event, err := range f.client.Watch(f.Context(), WatchQuery{FromNow: true, KeysOnly: true, Whole: true}) {
+			f.must(err)
+			if all = append(all, event.Changes...); event.Kind == EventWhole {
+				break
+			}
+		}
+		f.equal(all, []Change{
+			{Entry: Entry{Key: "a", Version: 3}, Deleted: true, Cause: DeletedBySession},
+			{Entry: Entry{Key: "b", Size: 5, Meta: []byte("m"), Session: "s"}},
+		})
+		f.equal(f.seen(watchRoute)[0].rawQuery, "from=now&keys_only=true&whole=true")
 	})
 }
