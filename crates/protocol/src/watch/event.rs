@@ -92,13 +92,17 @@ impl Change {
 pub enum EventKind {
     /// The reader must forget all keys. The existing keys follow as `Changes`, and then `Live`.
     Reset,
-    /// Keys have changed. The event holds whole commands of one group, or one page of a listing.
+    /// Keys have changed. The event holds whole commands of one group, or one page of a listing. In a whole watch,
+    /// it can hold any changes.
     Changes,
     /// All later writes will be delivered. After a listing or a resumption, all writes that were acknowledged before it
     /// began have been delivered.
     Live,
     /// Quorums have confirmed the leaders, and all writes that were acknowledged before that check have been delivered.
     Progress,
+    /// The changes so far contain only whole transactions. Only a [whole](super::WatchSpec::with_whole) watch has this
+    /// event, and its `Live` promises the same.
+    Whole,
 }
 
 impl EventKind {
@@ -110,6 +114,7 @@ impl EventKind {
             Self::Changes => "changes",
             Self::Live => "live",
             Self::Progress => "progress",
+            Self::Whole => "whole",
         }
     }
 }
@@ -125,6 +130,9 @@ pub struct Event {
     pub cursor: Arc<Cursor>,
     /// The watcher's cursor before the changes. Replies without changes can have moved it since the previous event.
     pub(super) start: Option<Arc<Cursor>>,
+    /// For the `Whole` with which a watcher ends a round, its cursor at the beginning of that round. Only a
+    /// [`super::Holdback`] can tell whether the reader's state is whole.
+    pub(super) round_began: Option<Arc<Cursor>>,
     /// The highest [`super::PollReply::gap_end`] that the watch has seen.
     pub(crate) gap_end: Version,
     /// A cache for the event's text, so that a gateway encodes it once for all watchers.
@@ -142,6 +150,7 @@ impl Event {
             changes,
             cursor,
             start: None,
+            round_began: None,
             gap_end: Version(0),
             rendered: OnceLock::new(),
             attributes: AttributeList::EMPTY,
@@ -165,6 +174,7 @@ impl Event {
     #[must_use]
     pub fn weight(&self) -> usize {
         let changes = self.changes.iter().map(Change::weight).sum::<usize>() + self.attributes.meta_bytes();
-        size_of::<Self>() - size_of::<AttributeList>() + self.cursor.weight() + changes
+        let cursors = self.cursor.weight() + self.round_began.as_deref().map_or(0, Cursor::weight);
+        size_of::<Self>() - size_of::<AttributeList>() + cursors + changes
     }
 }

@@ -36,12 +36,28 @@ pub enum WatchError {
 pub struct WatchSpec {
     scan: Scan,
     keys_only: bool,
+    is_whole: bool,
 }
 
 impl WatchSpec {
     /// Describes a watch of the keys of `scan`. With `keys_only`, changes carry no values.
     pub fn new(scan: Scan, keys_only: bool) -> Result<Self, WatchError> {
-        if scan.is_empty() || scan.is_reverse() { Err(WatchError::Range) } else { Ok(Self { scan, keys_only }) }
+        let is_valid = !scan.is_empty() && !scan.is_reverse();
+        is_valid.then_some(Self { scan, keys_only, is_whole: false }).ok_or(WatchError::Range)
+    }
+
+    /// Makes the watch *whole*: it holds changes back until their transactions have arrived completely, and reports
+    /// each state without a partial transaction as `Live` or [`Whole`](super::EventKind::Whole). It keeps only the
+    /// order per key, and can repeat changes after it was resumed.
+    #[must_use]
+    pub fn with_whole(self, is_whole: bool) -> Self {
+        Self { is_whole, ..self }
+    }
+
+    /// Returns true if the watch is [whole](Self::with_whole).
+    #[must_use]
+    pub const fn is_whole(&self) -> bool {
+        self.is_whole
     }
 
     /// Returns the watched keys.

@@ -10,6 +10,7 @@
 //! | copies older changes from the other voters | `Backfills` | every node |
 //! | polls the leaders, and produces [`Event`]s | [`Watcher`] | the client library |
 //! | passes one watcher's events to many readers | [`SharedFeed`] | the client library |
+//! | holds changes back until their transactions are whole | [`Holdback`] | the client library |
 //!
 //! `docs/internals/watches.md` gives the reasons and the proofs.
 
@@ -17,9 +18,11 @@ mod abbreviation;
 mod cursor;
 mod event;
 mod history;
+mod holdback;
 mod limits;
 mod messages;
 mod parts;
+mod rounds;
 mod shared;
 mod watcher;
 
@@ -27,6 +30,7 @@ pub use abbreviation::Abbreviation;
 pub use cursor::{Cursor, MAX_CURSOR_BYTES};
 pub use event::{Change, ChangeKind, DeleteCause, Event, EventKind};
 pub use history::{HistoryPage, HistoryRequest, Piece};
+pub use holdback::{Holdback, MAX_HELD_BYTES};
 pub use limits::{FETCH_TIMEOUT, MIN_RETENTION, WatchLimits};
 pub use messages::{Batch, MAX_POLL_WAIT, Poll, PollReply, Query, SHORT_WAIT, Subscription, WatchError, WatchSpec};
 pub use parts::Parts;

@@ -17,6 +17,8 @@ pub struct SharedFeed {
     first: u64,
     events: VecDeque<(Arc<Event>, usize)>,
     bytes: usize,
+    /// The end of the last round of a whole watch.
+    last_round: Option<Arc<Event>>,
     is_closed: bool,
 }
 
@@ -27,6 +29,8 @@ pub struct Follower {
     cursor: Arc<Cursor>,
     /// True if the reader may already have some changes of the next event.
     is_ahead: bool,
+    /// The end of a round that precedes the reader's place. It may cover changes that the reader still holds back.
+    missed_round: Option<Arc<Event>>,
 }
 
 impl Follower {
@@ -52,7 +56,7 @@ impl SharedFeed {
     /// Creates the feed of a watcher that starts after `cursor`, which must be that of a live watch.
     #[must_use]
     pub const fn new(cursor: Arc<Cursor>) -> Self {
-        Self { base: cursor, first: 0, events: VecDeque::new(), bytes: 0, is_closed: false }
+        Self { base: cursor, first: 0, events: VecDeque::new(), bytes: 0, last_round: None, is_closed: false }
     }
 
     /// Returns the sum of [`Event::weight`].
@@ -76,9 +80,12 @@ impl SharedFeed {
     pub fn push(&mut self, event: Event) {
         self.is_closed |= event.kind == EventKind::Reset;
         if !self.is_closed && event.kind != EventKind::Live {
-            let weight = event.weight();
+            let (weight, event) = (event.weight(), Arc::new(event));
+            if event.round_began.is_some() {
+                self.last_round = Some(event.clone());
+            }
             self.bytes += weight;
-            self.events.push_back((Arc::new(event), weight));
+            self.events.push_back((event, weight));
         }
     }
 
@@ -97,11 +104,15 @@ impl SharedFeed {
         let is_covered = cursor.has_reached(&self.base).or_bug(Bug::SharedFeedJoinedEarly, || true);
         let known = self.events.partition_point(|(event, _)| cursor.has_reached(&event.cursor));
         let (next, is_ahead) = (self.first + known as u64, true.or_bug(Bug::SharedFeedRepeatsChanges, || false));
-        (is_covered && !self.is_closed).then(|| Follower { next, cursor: cursor.clone(), is_ahead })
+        let missed_round = self.last_round.clone().filter(|round| cursor.has_reached(&round.cursor));
+        (is_covered && !self.is_closed).then(|| Follower { next, cursor: cursor.clone(), is_ahead, missed_round })
     }
 
     /// Advances a reader by one event.
     pub fn next(&self, follower: &mut Follower) -> Next {
+        if let Some(round) = follower.missed_round.take() {
+            return Next::Event(round);
+        }
         loop {
             let index = follower.next.checked_sub(self.first);
             let Some(index) = index.or_bug(Bug::SlowReaderSkipsEvents, || index.or(Some(0))) else {
@@ -126,6 +137,7 @@ impl SharedFeed {
             let attributes = new.map(|at| event.attributes(at).clone()).collect();
             let mut own = Event::new(event.kind, changes, follower.cursor.clone()).with_attributes(attributes);
             own.start.clone_from(&event.start);
+            own.round_began.clone_from(&event.round_began);
             if own.kind != EventKind::Changes || !own.changes.is_empty() {
                 return Next::Event(Arc::new(own));
             }

@@ -3,8 +3,12 @@
 //! The range is cut into *stripes*, each with at most one poll in flight. Replies say where a group ends, and the
 //! stripes follow those boundaries. A listing proceeds in ring order within the last stripe. Before each page, it
 //! brings the keys that the stripe has listed to one revision, which keeps the cursor small.
+//!
+//! The watcher of a whole watch also runs [rounds](super::rounds), and ends each with an event for the
+//! [`Holdback`](super::Holdback).
 
 use super::messages::SHORT_WAIT;
+use super::rounds::{Rounds, intent_wait};
 use super::{
     Batch, Cursor, Event, EventKind, MAX_POLL_WAIT, Poll, PollReply, Query, Span, Subscription, WatchError, WatchSpec,
     is_before,
@@ -55,18 +59,25 @@ enum Phase {
     Live,
 }
 
+/// The moment at which a poll with a confirmed leader was sent.
+#[derive(Clone, Copy, Debug)]
+struct Confirmation {
+    at: Instant,
+    /// The number of rounds that had begun.
+    round: u64,
+}
+
 #[derive(Debug)]
 struct InFlight {
     token: u64,
     from: Position,
-    /// The time of sending, if the leader is confirmed.
-    confirmed_at: Option<Instant>,
+    confirmation: Option<Confirmation>,
 }
 
 /// The revision that a stripe must reach to be current as of a confirmed poll.
 #[derive(Debug)]
 struct Goal {
-    confirmed_at: Instant,
+    confirmation: Confirmation,
     revision: Version,
     /// True if intents up to `revision` may still exist. Their writes are applied at later revisions.
     awaits_intents: bool,
@@ -76,11 +87,16 @@ struct Goal {
 struct Stripe {
     from: Position,
     in_flight: Option<InFlight>,
+    /// The token of a long poll that a round has replaced. A leader cannot be told to drop it, so the stripe sends no
+    /// second one until it has ended. Its reply only wakes the stripe.
+    superseded: Option<u64>,
     delay: Duration,
     next_confirmation: Instant,
     goal: Option<Goal>,
     /// All writes that were acknowledged before this time have been delivered.
     current_as_of: Option<Instant>,
+    /// The number of the last round that the stripe has finished.
+    round: u64,
     /// The group whose members were last asked to subscribe, and the time from which they are asked again.
     subscribed: Option<(GroupId, Instant)>,
     has_new_subscription: bool,
@@ -97,6 +113,7 @@ pub struct Watcher {
     stripes: Vec<Stripe>,
     /// The time as of which all stripes must be current for the next `Live` or `Progress`.
     due: Instant,
+    rounds: Rounds,
     last_token: u64,
     gap_end: Version,
     events: Vec<Event>,
@@ -114,6 +131,7 @@ impl Watcher {
             phase: Phase::Starting,
             stripes,
             due: now,
+            rounds: Rounds::default(),
             last_token: 0,
             gap_end: Version(0),
             events,
@@ -153,12 +171,17 @@ impl Watcher {
 
     /// Returns the polls to send. The caller must report the result of each.
     pub fn take_calls(&mut self, now: Instant) -> Vec<WatchCall> {
+        let has_rounds = self.spec.is_whole() && self.phase == Phase::Live;
+        if has_rounds && self.rounds.begin(&self.cursor, self.stripes.len(), now) {
+            self.stripes.iter_mut().for_each(Stripe::supersede_long_poll);
+        }
         let first = if self.phase == Phase::Starting { self.stripes.len() - 1 } else { 0 };
         (first..self.stripes.len()).filter_map(|at| self.call(at, now)).collect()
     }
 
     /// Handles the result of a call. `None` means that the I/O layer gave up. An error ends the watch.
     pub fn on_reply(&mut self, token: u64, reply: Option<PollReply>, now: Instant) -> Result<(), WatchError> {
+        self.stripes.iter_mut().for_each(|stripe| _ = stripe.superseded.take_if(|it| *it == token));
         let mut stripes = self.stripes.iter_mut().enumerate();
         let sender = stripes.find_map(|(at, stripe)| Some((at, stripe.in_flight.take_if(|it| it.token == token)?)));
         let Some((at, sent)) = sender else { return Ok(()) };
@@ -170,7 +193,7 @@ impl Watcher {
         let Some(Batch { to, through, changes, attributes }) = reply.batch.take() else {
             // A leader that no quorum has confirmed may only be behind the cursor.
             self.stripes[at].next_confirmation = now;
-            if sent.confirmed_at.is_some().or_bug(Bug::LaggingLeaderResets, || true) {
+            if sent.confirmation.is_some().or_bug(Bug::LaggingLeaderResets, || true) {
                 self.reset(now);
             }
             return Ok(());
@@ -182,13 +205,21 @@ impl Watcher {
             let mut event = Event::new(EventKind::Changes, changes, self.cursor.clone()).with_attributes(attributes);
             event.start = Some(start);
             self.events.push(event);
+            // These changes have also woken a superseded poll.
+            (self.rounds.is_due, self.stripes[at].superseded) = (true, None);
         }
         let has_grown = self.follow_boundary(at, self.spec.inner_bound(reply.group_end.clone()))?;
         self.subscribe(at, reply.group, now);
         if !has_grown && sent.from == self.stripes[at].from && self.unlisted(at).is_none() {
-            self.stripes[at].on_advanced(&sent, &reply, through, now);
+            let stripe = &mut self.stripes[at];
+            stripe.on_advanced(&sent, &reply, through, now);
+            // The confirmations of rounds must not postpone the next `Progress`.
+            if self.spec.is_whole() && stripe.goal.is_none() && stripe.current_as_of < Some(self.due) {
+                stripe.next_confirmation = stripe.next_confirmation.min(self.due);
+            }
         }
         self.report_progress(now);
+        self.report_round();
         Ok(())
     }
 
@@ -200,7 +231,11 @@ impl Watcher {
         let listed = (from, unlisted.clone().or(to));
         let after = self.cursor.within(&listed);
         let stripe = &mut self.stripes[at];
-        let confirm = unlisted.is_some() || stripe.next_confirmation <= now;
+        let joins_round = stripe.goal.is_none() && self.rounds.needs(stripe.round);
+        let confirm = unlisted.is_some() || stripe.next_confirmation <= now || joins_round;
+        if !confirm && stripe.goal.is_none() && (stripe.superseded.is_some() || self.rounds.ends_soon(now)) {
+            return None;
+        }
         let (span, query) = match unlisted {
             Some(unlisted) if self.phase == Phase::Starting => ((unlisted, None), Query::Start),
             Some(unlisted) if after.is_uniform() => ((unlisted, None), Query::List),
@@ -209,15 +244,21 @@ impl Watcher {
         let mut wait = Duration::ZERO;
         if !confirm {
             let is_short = std::mem::take(&mut stripe.has_new_subscription) || stripe.goal.is_some();
-            wait = stripe.next_confirmation.since(now).min(if is_short { SHORT_WAIT } else { MAX_POLL_WAIT });
+            let limit = match &stripe.goal {
+                Some(goal) if self.spec.is_whole() => intent_wait(now.since(goal.confirmation.at)),
+                _ if is_short => SHORT_WAIT,
+                _ => MAX_POLL_WAIT,
+            };
+            wait = stripe.next_confirmation.since(now).min(limit);
         }
         self.last_token += 1;
         let (token, wait_ms) = (self.last_token, wait.as_nanos().div_ceil(1_000_000) as u32);
-        stripe.in_flight = Some(InFlight { token, from: span.0.clone(), confirmed_at: confirm.then_some(now) });
+        let confirmation = confirm.then_some(Confirmation { at: now, round: self.rounds.count });
+        stripe.in_flight = Some(InFlight { token, from: span.0.clone(), confirmation });
         let confirm = confirm.or_bug(Bug::ProgressUnconfirmed, || false);
         let poll =
             Poll { scan: self.spec.scan().clipped(span), keys_only: self.spec.keys_only(), query, confirm, wait_ms };
-        Some(WatchCall { token, poll, delay: std::mem::take(&mut stripe.delay) })
+        Some(WatchCall { token, poll, delay: std::mem::take(&mut stripe.delay).max(self.rounds.delay(now)) })
     }
 
     /// Ends a stripe where its group ends. Returns true if the stripe has absorbed the next one.
@@ -251,12 +292,22 @@ impl Watcher {
             self.emit(if self.phase == Phase::Live { EventKind::Progress } else { EventKind::Live });
             (self.phase, self.due) = (Phase::Live, now.after(PROGRESS_INTERVAL));
             self.stripes.iter_mut().for_each(|stripe| stripe.next_confirmation = self.due);
+            // A reader can need a round although this watcher has seen no change.
+            self.rounds.is_due = true;
+        }
+    }
+
+    fn report_round(&mut self) {
+        if self.rounds.began.is_some() && !self.stripes.iter().any(|stripe| self.rounds.needs(stripe.round)) {
+            let mut event = Event::new(EventKind::Whole, Vec::new(), self.cursor.clone());
+            event.round_began = self.rounds.began.take();
+            self.events.push(event);
         }
     }
 
     fn reset(&mut self, now: Instant) {
         (self.cursor, self.phase, self.due) = (Arc::default(), Phase::CatchingUp, now);
-        self.stripes = vec![Stripe::default()];
+        (self.stripes, self.rounds.began) = (vec![Stripe::default()], None);
         self.emit(EventKind::Reset);
     }
 
@@ -275,10 +326,17 @@ impl Watcher {
 }
 
 impl Stripe {
+    /// Makes room for the poll of a round.
+    fn supersede_long_poll(&mut self) {
+        if let Some(parked) = self.in_flight.take_if(|it| it.confirmation.is_none() && self.goal.is_none()) {
+            self.superseded = Some(parked.token);
+        }
+    }
+
     /// Handles a reply that has brought the whole stripe to the revision `through`.
     fn on_advanced(&mut self, sent: &InFlight, reply: &PollReply, through: Version, now: Instant) {
-        if let Some(confirmed_at) = sent.confirmed_at {
-            self.goal.get_or_insert(Goal { confirmed_at, revision: reply.head, awaits_intents: true });
+        if let Some(confirmation) = sent.confirmation {
+            self.goal.get_or_insert(Goal { confirmation, revision: reply.head, awaits_intents: true });
             self.next_confirmation = now.after(PROGRESS_INTERVAL);
         }
         let Some(goal) = self.goal.as_mut().filter(|goal| goal.revision <= reply.head) else { return };
@@ -287,7 +345,7 @@ impl Stripe {
             (goal.revision, goal.awaits_intents) = (reply.head, false);
         }
         if let Some(goal) = self.goal.take_if(|goal| !goal.awaits_intents && goal.revision <= through) {
-            self.current_as_of = Some(goal.confirmed_at);
+            (self.current_as_of, self.round) = (Some(goal.confirmation.at), goal.confirmation.round);
         }
     }
 }

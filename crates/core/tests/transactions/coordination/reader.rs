@@ -14,9 +14,13 @@ pub(super) struct Reader {
 impl Reader {
     /// Starts a watch, and abandons the polls of the previous one.
     pub(super) fn new(ring: &mut Ring, scan: Scan, start: Start) -> Self {
+        Self::of(ring, WatchSpec::new(scan, false).unwrap(), start)
+    }
+
+    /// Like [`Self::new`], for any kind of watch.
+    pub(super) fn of(ring: &mut Ring, spec: WatchSpec, start: Start) -> Self {
         ring.groups().into_iter().for_each(|group| ring.watches.on_deposed(&mut ring.applier, group, ring.now));
         ring.watches.take_replies();
-        let spec = WatchSpec::new(scan, false).unwrap();
         let mut watcher = Watcher::new(spec.clone(), start, ring.now);
         Self { spec, events: watcher.take_events(), watcher }
     }

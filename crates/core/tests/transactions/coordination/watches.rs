@@ -2,6 +2,7 @@
 
 mod backfills;
 mod rollbacks;
+mod whole;
 
 use super::reader::{Reader, describe};
 use crate::transactions::fixtures::{add, each, key, put};
