@@ -1,21 +1,19 @@
 //! A local copy of a range of keys.
 
-use super::{Change, ChangeKind, EventKind, Start, Watch, WatchFailure, WatchSpec};
+use super::{Change, ChangeKind, Entries, EventKind, Start, Watch, WatchFailure, WatchSpec};
 use crate::client::Client;
 use crate::error::Reason;
 use futures::TryStreamExt as _;
 use scatter_protocol::command::Found;
 use scatter_protocol::ring::Key;
 use scatter_protocol::scan::Scan;
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// A copy in memory of all keys and values of a range, which a background task keeps up to date.
 ///
-/// A reader never sees a partial listing: after a reset, the old copy stays in place until the new one is complete.
-/// Clones share the copy, and the task ends with the last of them.
+/// A reader never sees part of a transaction, or a partial listing: after a reset, the old copy stays in place until
+/// the new one is complete. Clones share the copy, and the task ends with the last of them.
 ///
 /// ```no_run
 /// # async fn example(client: scatter_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -31,7 +29,7 @@ pub struct Mirror(watch::Receiver<State>);
 
 #[derive(Debug)]
 struct State {
-    entries: Arc<BTreeMap<Key, Found>>,
+    entries: Entries,
     confirmed: Instant,
     failure: Option<WatchFailure>,
 }
@@ -39,8 +37,9 @@ struct State {
 impl Client {
     /// Copies a range into memory and follows its changes. Waits without a timeout until the copy is complete.
     pub async fn mirror(&self, scan: Scan) -> Result<Mirror, WatchFailure> {
-        let events = self.watch(WatchSpec::new(scan, false)?, Start::State);
-        let (state, copy) = watch::channel(State { entries: Arc::default(), confirmed: Instant::now(), failure: None });
+        let events = self.watch(WatchSpec::new(scan, false)?.with_whole(true), Start::State);
+        let empty = State { entries: Entries::default(), confirmed: Instant::now(), failure: None };
+        let (state, copy) = watch::channel(empty);
         tokio::spawn(async move {
             tokio::select! {
                 result = follow(events, &state) => state.send_modify(|state| state.failure = result.err()),
@@ -60,14 +59,14 @@ impl Mirror {
         self.0.borrow().entries.get(key).cloned()
     }
 
-    /// Returns all keys and values. The map is copied only if it changes while the snapshot is held.
+    /// Returns all keys and values. They never change, and holding them does not slow the mirror.
     #[must_use]
-    pub fn snapshot(&self) -> Arc<BTreeMap<Key, Found>> {
-        Arc::clone(&self.0.borrow().entries)
+    pub fn snapshot(&self) -> Entries {
+        self.0.borrow().entries.clone()
     }
 
-    /// Returns the time since all groups of the range last confirmed the copy. They do so about every 10 seconds, so a
-    /// much longer time indicates an outage.
+    /// Returns the time since all groups of the range last confirmed the copy. They do so at least every 10 seconds,
+    /// so a much longer time indicates an outage.
     #[must_use]
     pub fn since_confirmed(&self) -> Duration {
         self.0.borrow().confirmed.elapsed()
@@ -82,19 +81,23 @@ impl Mirror {
 }
 
 async fn follow(mut events: Watch, state: &watch::Sender<State>) -> Result<(), WatchFailure> {
-    let mut listing = None;
+    let mut entries = Entries::default();
     while let Some(event) = events.try_next().await? {
-        match (event.kind, &mut listing) {
-            (EventKind::Reset, _) => listing = Some(BTreeMap::new()),
-            (EventKind::Changes, Some(listing)) => apply(listing, &event.changes),
-            (EventKind::Changes, None) => state.send_modify(|it| apply(Arc::make_mut(&mut it.entries), &event.changes)),
-            (EventKind::Progress, Some(_)) => {}
-            (EventKind::Live | EventKind::Progress, _) => {
+        match event.kind {
+            EventKind::Reset => entries = Entries::default(),
+            EventKind::Changes => apply(&mut entries, &event.changes),
+            EventKind::Live | EventKind::Whole => {
+                // The previous state is freed outside the lock. After a reset, that takes a while.
+                let mut swapped = entries.clone();
+                state.send_modify(|state| {
+                    std::mem::swap(&mut state.entries, &mut swapped);
+                    state.confirmed = Instant::now();
+                });
+            }
+            EventKind::Progress => {
                 state.send_if_modified(|state| {
                     state.confirmed = Instant::now();
-                    let Some(entries) = listing.take() else { return false };
-                    state.entries = Arc::new(entries);
-                    true
+                    false
                 });
             }
         }
@@ -102,7 +105,7 @@ async fn follow(mut events: Watch, state: &watch::Sender<State>) -> Result<(), W
     Ok(())
 }
 
-fn apply(entries: &mut BTreeMap<Key, Found>, changes: &[Change]) {
+fn apply(entries: &mut Entries, changes: &[Change]) {
     for change in changes {
         // Keys and values are copied, because a slice would keep the whole reply in memory.
         if let Some(found) = found(change) {

@@ -2,6 +2,7 @@
 //!
 //! [`Client::watch`] delivers each key's changes once and in order, through splits, merges and leader changes. If it
 //! cannot continue, it says [`EventKind::Reset`] and lists the existing keys. A [`Mirror`] applies the events to a map.
+//! It shows only whole transactions, because its watch is [whole](WatchSpec::with_whole).
 //!
 //! ```no_run
 //! # async fn example(client: scatter_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -26,6 +27,7 @@
 //! [`Start::After`].
 
 mod driver;
+mod entries;
 mod hub;
 mod mirror;
 mod polls;
@@ -35,6 +37,7 @@ mod stream;
 use crate::Client;
 use crate::error::Reason;
 pub(crate) use driver::{Driver, Role};
+pub use entries::Entries;
 pub(crate) use hub::Hub;
 pub use mirror::Mirror;
 pub(crate) use mirror::found;

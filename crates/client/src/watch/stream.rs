@@ -1,4 +1,5 @@
 //! One watch. It runs a driver of its own until it is live, and then follows the shared feed of its range.
+//! The events of a whole watch pass through a [`Holdback`].
 
 use super::driver::{Driver, Role};
 use super::{Event, EventKind, Start, WatchFailure, WatchSpec};
@@ -6,7 +7,7 @@ use crate::client::Client;
 use crate::shared::Shared;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{Stream, StreamExt as _};
-use scatter_protocol::watch::{Follower, Next, SharedFeed};
+use scatter_protocol::watch::{Follower, Holdback, MAX_HELD_BYTES, Next, SharedFeed};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ impl Client {
     /// memory. An outage shows as the absence of [`EventKind::Progress`], which otherwise arrives every 10 seconds.
     pub fn watch(&self, spec: WatchSpec, start: Start) -> Watch {
         let shared = Arc::clone(&self.shared);
-        let reader = Box::new(Reader { shared, spec, is_live: false, source: Source::New(start) });
+        let holdback = spec.is_whole().then(|| Box::new(Holdback::new(&start, MAX_HELD_BYTES)));
+        let reader = Box::new(Reader { shared, spec, is_live: false, source: Source::New(start), holdback });
         Watch(try_unfold(reader, |mut reader| async move { Ok(Some((reader.next().await?, reader))) }).boxed())
     }
 }
@@ -47,9 +49,10 @@ impl fmt::Debug for Watch {
 struct Reader {
     shared: Arc<Shared>,
     spec: WatchSpec,
-    /// True if `Live` was delivered, and no `Reset` since.
+    /// True if a source has delivered `Live`, and no `Reset` since.
     is_live: bool,
     source: Source,
+    holdback: Option<Box<Holdback>>,
 }
 
 enum Source {
@@ -61,6 +64,9 @@ enum Source {
 impl Reader {
     async fn next(&mut self) -> Result<Arc<Event>, WatchFailure> {
         loop {
+            if let Some(event) = self.holdback.as_deref_mut().and_then(Holdback::pop) {
+                return Ok(event);
+            }
             let start = match &mut self.source {
                 Source::New(start) => {
                     self.shared.watches.admit(&self.spec)?;
@@ -69,12 +75,16 @@ impl Reader {
                 Source::Private(driver) => {
                     let event = driver.next().await?;
                     let has_caught_up = driver.is_live();
-                    return Ok(self.on_private_event(event, has_caught_up));
+                    let Some(event) = self.on_private_event(event, has_caught_up) else { continue };
+                    return Ok(event);
                 }
                 Source::Shared(feed, follower) => {
                     let next = feed.borrow_and_update().next(follower);
                     match next {
-                        Next::Event(event) => return Ok(event),
+                        Next::Event(event) => {
+                            let Some(event) = self.unless_held(event) else { continue };
+                            return Ok(event);
+                        }
                         Next::Pending if feed.changed().await.is_ok() => continue,
                         Next::Pending | Next::Behind => Start::After(follower.cursor().as_ref().clone()),
                     }
@@ -85,18 +95,28 @@ impl Reader {
         }
     }
 
-    fn on_private_event(&mut self, mut event: Event, has_caught_up: bool) -> Arc<Event> {
+    fn on_private_event(&mut self, mut event: Event, has_caught_up: bool) -> Option<Arc<Event>> {
         match event.kind {
             EventKind::Reset => self.is_live = false,
             // The caller need not know that it had fallen behind the feed.
             EventKind::Live if self.is_live => event.kind = EventKind::Progress,
             EventKind::Live => self.is_live = true,
-            EventKind::Changes | EventKind::Progress => {}
+            EventKind::Changes | EventKind::Progress | EventKind::Whole => {}
         }
-        if has_caught_up && let Some((feed, follower)) = self.shared.join_feed(&self.spec, &event.cursor) {
+        let cursor = Arc::clone(&event.cursor);
+        let event = self.unless_held(Arc::new(event));
+        let may_join = has_caught_up && !self.holdback.as_deref().is_some_and(Holdback::needs_round);
+        if may_join && let Some((feed, follower)) = self.shared.join_feed(&self.spec, &cursor) {
             self.source = Source::Shared(feed, follower);
         }
-        Arc::new(event)
+        event
+    }
+
+    /// Returns an event of a plain watch, and passes one of a whole watch to the holdback.
+    fn unless_held(&mut self, event: Arc<Event>) -> Option<Arc<Event>> {
+        let Some(holdback) = &mut self.holdback else { return Some(event) };
+        holdback.push(event);
+        None
     }
 }
 

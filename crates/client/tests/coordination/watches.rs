@@ -4,6 +4,7 @@ use super::node::{Fault, Node};
 use super::{key, pass, put, start, within};
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _};
+use scatter_client::txn::{Op, Txn};
 use scatter_client::watch::{Event, EventKind, Start, Watch, WatchError, WatchFailure, WatchSpec};
 use scatter_client::{Client, Scan, Version, WriteOptions};
 use scatter_protocol::txn::TxnOutcome;
@@ -174,6 +175,32 @@ async fn mirror_keeps_its_copy_until_a_new_listing_is_complete() {
     drop(mirror);
     pass(6).await;
     assert_eq!(node.state().watches.polls(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn mirrors_show_whole_transactions_and_run_no_rounds_while_idle() {
+    let (node, client) = start().await;
+    node.split(key("p/m").position());
+    let (mut mirrors, mut states) = (Vec::new(), Vec::new());
+    for count in 1..=20 {
+        mirrors.push(client.mirror(Scan::prefix("p/").unwrap()).await.unwrap());
+        client.commit(Txn::new().then(["p/a", "p/z"].map(|name| Op::add(&key(name), 1)))).await.unwrap();
+        for mirror in &mut mirrors {
+            within(1, mirror.changed()).await.expect("a state in time").unwrap();
+            states.push((count, mirror.snapshot()));
+        }
+    }
+    for (count, state) in states {
+        assert_eq!(
+            Vec::from_iter(state.values().map(|found| found.value.to_vec())),
+            vec![format!("{count}").into_bytes(); 2]
+        );
+    }
+    pass(6).await;
+    node.take_count(is_poll);
+    pass(1).await;
+    assert!(node.take_count(is_poll) <= 8);
+    assert_eq!(node.state().watches.polls(), 2);
 }
 
 #[tokio::test(start_paused = true)]
