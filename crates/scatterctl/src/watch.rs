@@ -47,6 +47,9 @@ pub(crate) struct Watch {
     /// Omits values
     #[arg(long)]
     keys_only: bool,
+    /// Prints `whole` whenever the changes so far contain only whole transactions
+    #[arg(long)]
+    whole: bool,
     /// Starts with the next change, or with the current state of the keys [default: now]
     #[arg(long, value_name = "START", value_parser = ["now", "state"])]
     from: Option<String>,
@@ -64,6 +67,7 @@ impl Watch {
             ("end", self.end.as_deref()),
             ("segment", self.segment.as_deref()),
             ("keys_only", self.keys_only.then_some(OsStr::new("true"))),
+            ("whole", self.whole.then_some(OsStr::new("true"))),
             ("from", self.from.as_deref().map(OsStr::new)),
         ];
         let pair = |(name, value): (&str, Option<&OsStr>)| Some(format!("{name}={}", encoded(value?.as_bytes())));
@@ -167,6 +171,7 @@ impl<'a> Watcher<'a> {
         }
         match event.name.as_str() {
             "reset" => Ok("reset\n".into()),
+            "live" | "whole" if self.watch.whole => Ok("whole\n".into()),
             "changes" => {
                 let Changes { changes } = Changes::deserialize(&data).map_err(|_| invalid(event))?;
                 changes.iter().map(|change| self.format_change(change).map_err(invalid_row)).collect()

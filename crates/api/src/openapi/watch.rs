@@ -8,6 +8,8 @@ const DESCRIPTION: &str = "Streams each key's changes once and in order. The dat
     {\"changes\": […]}, with a Row for a put, and `key`, `version` and `deleted` (request, expired or session) for a \
     delete. After `reset`, the client must forget all keys: the current ones follow as changes. `live` means that the \
     watch has caught up, and `progress` only renews the event ID. `closed` ends the stream with a Problem. \
+    With the parameter `whole`, the events `live` and `whole` mean that the changes so far contain only whole \
+    transactions, and changes can repeat before a `live`. \
     A Row with `session` also has `on_end`: delete, keep or a duration such as 15000ms. \
     Request-Timeout limits only the wait for the first event.";
 
@@ -15,6 +17,7 @@ const DESCRIPTION: &str = "Streams each key's changes once and in order. The dat
 #[must_use]
 pub fn watch_path() -> Value {
     let text = |name, description| optional(name, description, json!({ "type": "string" }));
+    let flag = |name, description| optional(name, description, json!({ "type": "boolean", "default": false }));
     let from = json!({ "type": "string", "enum": ["now", "state"], "default": "now" });
     let parameters = [
         text("key", "Watches one key."),
@@ -23,7 +26,8 @@ pub fn watch_path() -> Value {
         text("end", "The exclusive end of that range."),
         text("segment", "Watches one of several equal slices of the ring, such as 0/16 to 15/16."),
         text("span", "Watches the ring positions FROM-TO, in hexadecimal. An empty bound is an end of the ring."),
-        optional("keys_only", "Omits the values.", json!({ "type": "boolean", "default": false })),
+        flag("keys_only", "Omits the values."),
+        flag("whole", "Holds changes back until their transactions are complete, and marks the whole states."),
         optional("from", "With `state`, the watch begins with `reset` and the current keys.", from),
         text("cursor", "Resumes after the event with this ID. Takes precedence over `from`."),
         json!({

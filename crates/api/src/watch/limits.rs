@@ -100,7 +100,9 @@ impl WatchLimits {
     /// Charges a range as nodes charge its polls, so that this fair budget runs out before the limits of the client
     /// library and of the nodes, which do not distinguish users.
     pub(super) fn admit_range(&self, caller: &Caller, spec: &WatchSpec, groups: usize) -> Result<RangePermit, Problem> {
-        let weight = groups * (spec.scan().to_bytes().len() + POLL_OVERHEAD_BYTES).div_ceil(1 << 10);
+        // A whole watch can have a long poll and the poll of a round at each group.
+        let polls = if spec.is_whole() { 2 * groups } else { groups };
+        let weight = polls * (spec.scan().to_bytes().len() + POLL_OVERHEAD_BYTES).div_ceil(1 << 10);
         self.ranges.acquire(spec.clone(), caller, weight).map(RangePermit)
     }
 

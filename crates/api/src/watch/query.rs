@@ -26,11 +26,11 @@ impl WatchQuery {
     pub(super) fn parse(query: Option<&str>, headers: &HeaderMap) -> Result<Self, Problem> {
         // HTTP libraries encode a space in a query as `+`.
         let query = query.map(|query| query.replace('+', "%20"));
-        let names = ["key", "prefix", "start", "end", "segment", "span", "keys_only", "from", "cursor"];
-        let [key, prefix, start, end, segment, span, keys_only, from, cursor] =
+        let names = ["key", "prefix", "start", "end", "segment", "span", "keys_only", "whole", "from", "cursor"];
+        let [key, prefix, start, end, segment, span, keys_only, whole, from, cursor] =
             request::raw_parameters(query.as_deref(), names)?;
         let [prefix, start, end, cursor] = [prefix, start, end, cursor].map(|it| it.filter(|it| !it.is_empty()));
-        let [segment, span, keys_only, from] = [segment, span, keys_only, from].map(request::text);
+        let [segment, span, keys_only, whole, from] = [segment, span, keys_only, whole, from].map(request::text);
         let scan = match (key, prefix, start.is_some() || end.is_some(), segment, &span) {
             (Some(key), None, false, None, None) => Scan::key(&Key::new(key).map_err(invalid)?),
             (None, prefix, false, None, None) => Scan::prefix(prefix.unwrap_or_default()).map_err(invalid)?,
@@ -56,12 +56,8 @@ impl WatchQuery {
         if ids.next().is_some() {
             return Err(malformed("the header `Last-Event-ID` is given twice"));
         }
-        Ok(Self {
-            spec: WatchSpec::new(scan, flag("keys_only", keys_only)?).map_err(invalid)?,
-            is_span: span.is_some(),
-            from,
-            id: id.or(cursor),
-        })
+        let spec = WatchSpec::new(scan, flag("keys_only", keys_only)?).map_err(invalid)?;
+        Ok(Self { spec: spec.with_whole(flag("whole", whole)?), is_span: span.is_some(), from, id: id.or(cursor) })
     }
 
     /// Returns the start of the watch. Fails for an event ID that is corrupt, or of another range or cluster.

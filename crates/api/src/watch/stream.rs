@@ -111,8 +111,8 @@ impl<B: Backend> WatchStream<B> {
                 Some(event) => event,
                 None => ready!(self.poll_backend(cx))?,
             };
-            // A stream that was resumed after a stall repeats `live`.
-            if event.kind == EventKind::Live && self.phase == Phase::Live {
+            // A stream that was resumed after a stall repeats `live`. In a whole watch, it marks a whole state.
+            if event.kind == EventKind::Live && self.phase == Phase::Live && !self.watch.spec.is_whole() {
                 continue;
             }
             if self.caller.is_current() {
@@ -139,7 +139,7 @@ impl<B: Backend> WatchStream<B> {
         match event.kind {
             EventKind::Reset => self.phase = Phase::CatchingUp,
             EventKind::Live => self.phase = Phase::Live,
-            EventKind::Changes | EventKind::Progress => {}
+            EventKind::Changes | EventKind::Progress | EventKind::Whole => {}
         }
         if let Some(metrics) = &self.watch.shared.metrics {
             metrics.watch_events.increment(0);

@@ -76,6 +76,18 @@ async fn changes_are_rendered_once_and_silence_gives_a_comment() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn whole_watch_passes_on_every_whole_state() {
+    let server = Server::new(ApiSettings::default());
+    let mut stream = Stream::live(&server, Ada, "whole").await;
+    let first = stream.1.clone();
+    server.publish(EventKind::Whole, Vec::new());
+    // The backend repeats `live` when a stalled watch continues.
+    server.publish(EventKind::Live, Vec::new());
+    assert!(stream.next().await == "whole {}" && stream.1 != first);
+    assert_eq!(stream.next().await, "live {}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn watch_resumes_only_from_an_id_of_its_own_range() {
     let server = Server::new(ApiSettings::default());
     let Stream(_, id) = Stream::live(&server, Ada, "prefix=a/").await;
@@ -132,6 +144,7 @@ async fn bad_parameters_are_named() {
         ("span=-&key=a", "only one of"),
         ("from=17", "now or state"),
         ("keys_only=maybe", "true or false"),
+        ("whole=maybe", "true or false"),
         ("cursor=!", "cursor"),
         ("cursor=AAAAAAAAAAAAAAAA", "cursor"),
         ("reverse", "unknown"),

@@ -82,6 +82,22 @@ fn changes_arrive_once_and_in_order_through_reshaping_failover_and_restarts() {
 }
 
 #[test]
+fn whole_watch_shows_no_part_of_a_transaction_over_two_groups() {
+    let mut cluster = Cluster::start_with(1, &NO_POLICIES);
+    let (node, operator) = (cluster.nodes[0].http, Operator { admin: cluster.start_admin() });
+    split_at(operator, "k/1");
+    let body = r#"{"then": [{"op": "add", "key": "k/0", "by": 1}, {"op": "add", "key": "k/2", "by": 1}]}"#;
+    let add = || drop(Request::new("POST", "/v1/txn").with_body(body.as_bytes()).call(node));
+    write_during(add, || {
+        let mut watch = Watch::live(node, "prefix=k/&from=state&whole");
+        for _ in 0..20 {
+            assert_eq!(watch.rows.get("k/0"), watch.rows.get("k/2"));
+            watch.read_until("whole");
+        }
+    });
+}
+
+#[test]
 fn watch_resumes_at_another_server_after_its_gateway_stops_or_crashes() {
     let mut cluster = Cluster::start(1);
     let node = cluster.nodes[0].http;
