@@ -1,18 +1,20 @@
 //! Readers that watch, stall, disconnect and resume. Some share feeds, as the watchers of one gateway do.
 
 use super::mirror::Mirror;
+use super::whole::WholeReader;
 use crate::history::Time;
 use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::{CoordinationPlan, SECOND};
 use crate::txn::calls::{OpenCall, Request, Response, Sender};
+use crate::txn::oracle::Oracle;
 use crate::world::World;
 use scatter_core::ring::Key;
 use scatter_core::scan::Scan;
 use scatter_core::time::{Instant, nanos};
-use scatter_core::types::ClusterId;
+use scatter_core::types::{ClusterId, Version};
 use scatter_core::watch::{
-    ChangeKind, Cursor, DeleteCause, Event, EventKind, Follower, Next, PROGRESS_INTERVAL, Poll, Query, SharedFeed,
-    Start, Subscription, WatchCall, WatchError, WatchSpec, Watcher,
+    ChangeKind, Cursor, DeleteCause, Event, EventKind, Follower, Holdback, MAX_HELD_BYTES, Next, PROGRESS_INTERVAL,
+    Poll, Query, SharedFeed, Start, Subscription, WatchCall, WatchError, WatchSpec, Watcher,
 };
 use std::sync::Arc;
 
@@ -43,6 +45,8 @@ pub(super) struct Reader {
     shares: bool,
     /// The feed that this reader fills for other readers.
     feed: Option<SharedFeed>,
+    /// The holdback of a user with a whole watch. The other fields describe the events that enter it.
+    whole: Option<WholeReader>,
 }
 
 /// The watch clients of a run.
@@ -64,8 +68,8 @@ impl World {
     pub(in crate::txn) fn disturb_watches(&mut self, plan: CoordinationPlan) -> CheckResult {
         if self.txn.watches.users.len() < plan.readers {
             let (spec, start) = (self.draw_spec()?, self.txn.random.pick(&[Start::Now, Start::State]).clone());
-            let shares = self.txn.random.permille(600);
-            return self.add_user(spec, start, shares);
+            let (is_whole, shares) = (self.txn.random.permille(500), self.txn.random.permille(600));
+            return self.add_user(spec.with_whole(is_whole), start, shares);
         }
         let user = self.txn.random.index(plan.readers);
         let index = self.txn.watches.users[user];
@@ -85,7 +89,7 @@ impl World {
     pub(in crate::txn) fn draw_spec(&mut self) -> Result<WatchSpec, InvariantViolation> {
         let (watches, random) = (&self.txn.watches, &mut self.txn.random);
         if !watches.users.is_empty() && random.permille(400) {
-            return Ok(watches.readers[*random.pick(&watches.users)].mirror.spec.clone());
+            return Ok(watches.readers[*random.pick(&watches.users)].mirror.spec.clone().with_whole(false));
         }
         let key = random.pick(&self.txn.keys);
         let scan = match random.below(6) {
@@ -105,13 +109,23 @@ impl World {
 
     fn add_user(&mut self, spec: WatchSpec, start: Start, shares: bool) -> CheckResult {
         let index = self.txn.watches.readers.len();
-        self.txn.watches.readers.push(Reader { shares, ..Reader::new(Mirror::new(spec), start) });
+        let max_held_bytes = spec.is_whole().then(|| *self.txn.random.pick(&[1_000, MAX_HELD_BYTES, MAX_HELD_BYTES]));
+        let whole = max_held_bytes.map(|bytes| WholeReader::new(spec.clone(), bytes));
+        self.txn.watches.readers.push(Reader { shares, whole, ..Reader::new(Mirror::new(spec), start) });
         self.txn.watches.users.push(index);
         self.resume(index)
     }
 
-    /// Drops a reader's watcher or its place in a feed. A feed ends with its last follower.
+    /// Ends a reader's connection, which loses the changes that it holds back.
     pub(super) fn disconnect(&mut self, index: usize) {
+        if let Some(whole) = &mut self.txn.watches.readers[index].whole {
+            whole.holdback = None;
+        }
+        self.unlink(index);
+    }
+
+    /// Drops a reader's watcher or its place in a feed. A feed ends with its last follower.
+    fn unlink(&mut self, index: usize) {
         self.txn.calls.retain(|_, call| call.sender != Sender::Reader(index));
         let reader = &mut self.txn.watches.readers[index];
         reader.feed.iter_mut().for_each(SharedFeed::close);
@@ -129,10 +143,20 @@ impl World {
         reader.is_stalled = false;
         if matches!(reader.link, Link::Disconnected) {
             let spec = reader.mirror.spec.clone();
+            if let Some(whole) = reader.whole.as_ref().filter(|whole| whole.holdback.is_none()) {
+                reader.cursor.clone_from(&whole.cursor);
+                if reader.cursor.is_none() {
+                    reader.mirror = Mirror::new(spec.clone());
+                }
+                reader.mirror.may_repeat = true;
+            }
             let cursor = reader.cursor.as_ref().map(|it| Cursor::decode(&it.encode(CLUSTER, &spec), CLUSTER, &spec));
             self.txn.counts.count("resumptions", usize::from(cursor.is_some()));
             let start = cursor.transpose().map_err(failed)?.map_or(reader.start.clone(), Start::After);
             reader.is_live = false;
+            if let Some(whole) = &mut reader.whole {
+                whole.connect(&start, self.now);
+            }
             reader.link = Link::Own(Watcher::new(spec.clone(), start.clone(), clock), self.now);
             self.note([57, index as u64, 0], || format!("Reader({index}) watches {spec:?} from {start:?}"));
         }
@@ -215,15 +239,23 @@ impl World {
         };
         reader.is_live = event.kind == EventKind::Live || reader.is_live && event.kind != EventKind::Reset;
         reader.cursor = Some(event.cursor.clone());
-        reader.mirror.on_event(&self.txn.oracle, event, since)
+        reader.mirror.on_event(&self.txn.oracle, event, since)?;
+        if let Some(whole) = &mut reader.whole {
+            let states = whole.on_event(&self.txn.oracle, event)?;
+            self.txn.counts.count("whole states", states);
+        }
+        Ok(())
     }
 
     /// Moves a live reader to the feed of its range, which is created if necessary.
     fn join_feed(&mut self, index: usize) -> CheckResult {
         let readers = &self.txn.watches.readers;
-        let Reader { mirror, cursor: Some(cursor), shares: true, is_live: true, .. } = &readers[index] else {
+        let Reader { mirror, cursor: Some(cursor), shares: true, is_live: true, whole, .. } = &readers[index] else {
             return Ok(());
         };
+        if whole.as_ref().and_then(|whole| whole.holdback.as_ref()).is_some_and(Holdback::needs_round) {
+            return Ok(());
+        }
         let is_open = |reader: &Reader| reader.feed.as_ref().is_some_and(|feed| !feed.is_closed());
         let found = readers.iter().position(|reader| is_open(reader) && reader.mirror.spec == mirror.spec);
         let (source, cursor) = (found.unwrap_or(readers.len()), cursor.clone());
@@ -234,7 +266,7 @@ impl World {
         }
         if let Some(follower) = self.txn.watches.readers[source].feed.as_ref().and_then(|feed| feed.join(&cursor)) {
             self.txn.counts.count("joins of shared feeds", usize::from(found.is_some()));
-            self.disconnect(index);
+            self.unlink(index);
             self.txn.watches.readers[index].link = Link::Shared(source, follower);
         }
         self.read_feed(index)
@@ -262,7 +294,7 @@ impl World {
                 Next::Pending => break,
                 Next::Behind => {
                     self.txn.watches.readers[index].cursor = Some(cursor);
-                    self.disconnect(index);
+                    self.unlink(index);
                     self.resume(index)?;
                 }
             }
@@ -291,6 +323,22 @@ impl World {
 impl Reader {
     const fn new(mirror: Mirror, start: Start) -> Self {
         let link = Link::Disconnected;
-        Self { mirror, start, cursor: None, link, is_live: false, is_stalled: false, shares: false, feed: None }
+        Self {
+            mirror,
+            start,
+            cursor: None,
+            link,
+            is_live: false,
+            is_stalled: false,
+            shares: false,
+            feed: None,
+            whole: None,
+        }
+    }
+
+    /// Returns true if the reader has received and released all changes of a key whose stored version is `stored`.
+    pub(super) fn agrees(&self, oracle: &Oracle, key: &Key, stored: Option<Version>) -> bool {
+        let has_released = |whole: &WholeReader| whole.is_live && whole.mirror.agrees(oracle, key, stored);
+        self.mirror.agrees(oracle, key, stored) && self.whole.as_ref().is_none_or(has_released)
     }
 }

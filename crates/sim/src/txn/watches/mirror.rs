@@ -7,7 +7,7 @@ use scatter_core::attributes::Attributes;
 use scatter_core::ring::Key;
 use scatter_core::types::Version;
 use scatter_core::watch::{Change, ChangeKind, Event, EventKind, WatchSpec};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The knowledge that a reader has gained from its events.
 #[derive(Clone, Debug)]
@@ -20,15 +20,31 @@ pub(super) struct Mirror {
     /// True once `live` has followed the start or the last reset.
     is_anchored: bool,
     pub(super) resets: usize,
+    /// True from the resumption of a whole watch until its `live`.
+    pub(super) may_repeat: bool,
+    /// The keys that a repeated change has taken back to an older state.
+    outdated: BTreeSet<Key>,
+    /// The number of the journal's oldest transactions of which the reader lacks nothing.
+    settled: usize,
 }
 
 impl Mirror {
     pub(super) const fn new(spec: WatchSpec) -> Self {
-        Self { spec, changes: BTreeMap::new(), places: BTreeMap::new(), is_anchored: false, resets: 0 }
+        Self {
+            spec,
+            changes: BTreeMap::new(),
+            places: BTreeMap::new(),
+            is_anchored: false,
+            resets: 0,
+            may_repeat: false,
+            outdated: BTreeSet::new(),
+            settled: 0,
+        }
     }
 
     /// Checks an event. A `live` or `progress` must cover the writes that committed before `since`.
     pub(super) fn on_event(&mut self, oracle: &Oracle, event: &Event, since: Time) -> CheckResult {
+        self.may_repeat &= event.kind != EventKind::Live;
         match event.kind {
             EventKind::Reset => *self = Self { resets: self.resets + 1, ..Self::new(self.spec.clone()) },
             EventKind::Changes => {
@@ -38,6 +54,7 @@ impl Mirror {
             }
             EventKind::Live | EventKind::Progress if oracle.is_suspended => {}
             EventKind::Live | EventKind::Progress => self.on_current(oracle, since)?,
+            EventKind::Whole => {}
         }
         Ok(())
     }
@@ -45,6 +62,14 @@ impl Mirror {
     /// I92: a change is the next one of its key.
     fn on_change(&mut self, oracle: &Oracle, change: &Change, attributes: &Attributes) -> CheckResult {
         let (journal, key) = (&oracle.journal, &change.key);
+        if let Some(last) = self.changes.get(key).filter(|last| self.may_repeat && change.version <= last.version) {
+            if change.version < last.version {
+                self.outdated.insert(key.clone());
+            } else {
+                self.outdated.remove(key);
+            }
+            return Ok(());
+        }
         let last = self.changes.insert(key.clone(), change.clone());
         let needs_value = matches!(change.kind, ChangeKind::Put { .. }) && !self.spec.keys_only();
         let is_wanted = self.spec.scan().contains(key) && change.value().is_some() == needs_value;
@@ -94,6 +119,24 @@ impl Mirror {
                 format!("{event:?} lacks a command's write of {key:?}")
             })?;
         }
+        Ok(())
+    }
+
+    /// I153: the reader has all or none of each transaction's writes to its range, and no key has gone back.
+    pub(super) fn check_transactions(&mut self, oracle: &Oracle) -> CheckResult {
+        require(153, self.outdated.is_empty(), || format!("a whole state has older values of {:?}", self.outdated))?;
+        let places = |key: &Key| self.places.get(key).map_or((0, 0), |all| (all[0], all[all.len() - 1]));
+        let mut settled = self.settled;
+        for (number, writes) in oracle.journal.transactions.iter().enumerate().skip(self.settled) {
+            let watched = || writes.iter().filter(|(key, _)| self.spec.scan().contains(key));
+            let had = watched().find(|(key, place)| places(key).0 >= *place);
+            let lacked = watched().find(|(key, place)| places(key).1 < *place);
+            require(153, had.is_none() || lacked.is_none(), || {
+                format!("a whole state has a transaction's write {had:?}, but not its write {lacked:?}")
+            })?;
+            settled += usize::from(settled == number && lacked.is_none());
+        }
+        self.settled = settled;
         Ok(())
     }
 

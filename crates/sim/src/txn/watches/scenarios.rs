@@ -140,7 +140,7 @@ impl World {
                 let agrees = |key: &Key| {
                     let group = world.server_of(&key.position())?;
                     let found = world.hosts[world.leader_of(group)?].process.as_ref()?.applier.read(group, key).ok()?;
-                    Some(reader.mirror.agrees(&world.txn.oracle, key, found.map(|found| found.version)))
+                    Some(reader.agrees(&world.txn.oracle, key, found.map(|found| found.version)))
                 };
                 let mut watched = keys.iter().filter(|key| reader.mirror.spec.scan().contains(key));
                 reader.is_live && watched.all(|key| agrees(key) == Some(true))
