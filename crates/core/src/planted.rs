@@ -809,6 +809,9 @@ bugs! {
     EvictionRaisesAllFloors => "eviction-raises-all-floors",
     ProgressUnconfirmed => "progress-unconfirmed" in protocol,
     ProgressIgnoresIntents => "progress-ignores-intents" in protocol,
+    RoundCoversLaterChanges => "round-covers-later-changes" in protocol,
+    HeldChangeOvertaken => "held-change-overtaken" in protocol,
+    ListingCountsAsWhole => "listing-counts-as-whole" in protocol,
     /// An unsafe recovery keeps its revision, so the cursors of the lost history look valid later.
     RecoveryReusesRevisions => "recovery-reuses-revisions",
     /// A recovered group continues the feed of the lost group.

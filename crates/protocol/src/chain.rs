@@ -97,7 +97,7 @@ impl Rounds {
             EventKind::Live | EventKind::Progress => {
                 self.is_live[stream.segment] |= (stream.round == self.round).or_bug(Bug::OldWatchEndsRound, || true);
             }
-            EventKind::Changes => {}
+            EventKind::Changes | EventKind::Whole => {}
         }
         self.gap.map_or(Ok(()), Err)
     }

@@ -48,6 +48,12 @@ pub enum Bug {
     ProgressUnconfirmed,
     /// A watch reports `live` and `progress` while an acknowledged write is still an intent.
     ProgressIgnoresIntents,
+    /// A whole watch releases the changes that arrived during a round at the end of that round.
+    RoundCoversLaterChanges,
+    /// A whole watch releases a change while it holds an earlier change of the same key.
+    HeldChangeOvertaken,
+    /// A whole watch reports `live` as soon as it has listed the keys or caught up.
+    ListingCountsAsWhole,
     /// A reader joins a shared feed that lacks events after its cursor.
     SharedFeedJoinedEarly,
     /// A reader that joins a shared feed gets changes that it already has.

@@ -233,7 +233,15 @@ fn cuts_succeed_under_faults_and_meet_committed_intents() {
 
 #[test]
 fn watches_and_sessions_are_exercised() {
-    let wanted = ["joins of shared feeds", "locks", "progress events", "resets", "resumptions", "watched cleanups"];
+    let wanted = [
+        "joins of shared feeds",
+        "locks",
+        "progress events",
+        "resets",
+        "resumptions",
+        "watched cleanups",
+        "whole states",
+    ];
     must_exercise(Profile::Coordination, &wanted, 13..=60);
 }
 

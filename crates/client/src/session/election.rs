@@ -70,7 +70,7 @@ impl Election {
                 EventKind::Reset => (is_live, current) = (false, None),
                 EventKind::Changes if !is_live => leaders.drain(..).for_each(|listed| current = listed),
                 EventKind::Live if !is_live => (is_live, leaders) = (true, vec![current.take()]),
-                EventKind::Changes | EventKind::Live | EventKind::Progress => {}
+                EventKind::Changes | EventKind::Live | EventKind::Progress | EventKind::Whole => {}
             }
             leaders.retain(|leader| {
                 let version = leader.as_ref().map(|found| found.version);

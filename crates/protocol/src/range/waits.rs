@@ -139,6 +139,7 @@ impl RangeWaits {
         match event.kind {
             EventKind::Changes if self.changed <= check.index => return CheckStep::Continue,
             EventKind::Changes => {}
+            EventKind::Whole => return CheckStep::Continue,
             EventKind::Reset if check.is_shared => self.is_cursor_lost = true,
             EventKind::Reset => self.failed = Some(check),
             EventKind::Live | EventKind::Progress if check.only_verifies => self.note_verified(check, event),

@@ -270,6 +270,7 @@ impl Oracle {
         now: Time,
     ) -> CheckResult {
         self.end_state(now);
+        let writes = Vec::from_iter(changes.iter().map(|(key, version, _)| (key.clone(), *version)));
         let direct = changes.iter().filter(|(key, ..)| !prepared.contains(key));
         let direct = direct.map(|(key, version, _)| (key.clone(), *version)).collect();
         for (key, version, row) in changes {
@@ -292,6 +293,7 @@ impl Oracle {
             }
         }
         self.journal.tie(direct);
+        self.journal.note_transaction(&writes);
         Ok(())
     }
 

@@ -50,6 +50,8 @@ pub(in crate::txn) struct Journal {
     puts: BTreeMap<Key, Vec<Put>>,
     /// For each write of a command with several writes, the places to which that command has moved its keys.
     commands: BTreeMap<(Key, Version), Vec<(Key, usize)>>,
+    /// For each transaction that has changed several keys, the places to which it has moved them.
+    pub(in crate::txn) transactions: Vec<Vec<(Key, usize)>>,
 }
 
 impl Journal {
@@ -76,6 +78,20 @@ impl Journal {
             let places: Vec<_> =
                 writes.iter().map(|(key, _)| (key.clone(), self.place_before(key, Time::MAX))).collect();
             self.commands.extend(writes.into_iter().map(|write| (write, places.clone())));
+        }
+    }
+
+    /// Records that these writes have just committed together. The writes of a batch differ in their versions, and are
+    /// ignored. So is a delete that may have found no value.
+    pub(super) fn note_transaction(&mut self, writes: &[(Key, Version)]) {
+        let has_changed = |key: &Key, version: Version| {
+            let is_deleted = |put: &Put| put.deleted == Some(version) && !put.may_have_vanished;
+            self.history(key).last().is_some_and(|put| put.row.version == version || is_deleted(put))
+        };
+        let changed = writes.iter().filter(|(key, version)| has_changed(key, *version));
+        let places = Vec::from_iter(changed.map(|(key, _)| (key.clone(), self.place_before(key, Time::MAX))));
+        if places.len() > 1 && writes.iter().all(|(_, version)| *version == writes[0].1) {
+            self.transactions.push(places);
         }
     }
 
