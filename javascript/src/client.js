@@ -4,15 +4,18 @@ import { callback, checkCallOptions, checkOptions, milliseconds, query, rangePar
 import { toBytes } from "./bytes.js";
 import { isExposed, parseServers, tokenSource } from "./environment.js";
 import { isRefusal } from "./errors.js";
+import { toChange } from "./events.js";
 import { Feed } from "./feed.js";
 import { openLease } from "./lease.js";
+import { mirror, toMirrored } from "./mirror.js";
 import { deletePrefix } from "./requests.js";
 import { parseJson, textField, toPage } from "./rows.js";
+import { currentPages, readPage, snapshotPages } from "./scans.js";
 import { holdLock, LOCK_OPTIONS, lockArguments, Session } from "./session.js";
 import { isAbortReason } from "./signals.js";
 import { Store } from "./store.js";
 import { Transport } from "./transport.js";
-import { mirror, Watch } from "./watch.js";
+import { Watch } from "./watch.js";
 
 /** @import { Abortable, KeyRange } from "./arguments.js" */
 /** @import { Data } from "./bytes.js" */
@@ -42,7 +45,7 @@ import { mirror, Watch } from "./watch.js";
  * @typedef {object} ScanOptions
  * @property {KeysOnly | undefined} [keysOnly] Omits the values.
  * @property {boolean | undefined} [reverse] Returns the last key first.
- * @property {number | undefined} [pageSize] The maximum number of keys in a page: 1,000 by default, at most 10,000.
+ * @property {number | undefined} [pageSize] The maximum number of keys in a page, up to 10,000.
  * @property {AbortSignal | undefined} [signal]
  */
 
@@ -50,6 +53,7 @@ import { mirror, Watch } from "./watch.js";
  * @typedef {object} PageOptions
  * @property {string | null | undefined} [cursor] The cursor of the previous page of the same scan.
  * @property {Data | undefined} [delimiter] With "/", a folder of keys appears once, in the page's `prefixes`.
+ * @property {boolean | undefined} [seen] Gives the page a token for `If.unchanged`. It needs a range in one partition.
  */
 
 /**
@@ -64,6 +68,7 @@ import { mirror, Watch } from "./watch.js";
  * @property {"state" | "now" | undefined} [from] With "now", the watch omits the current keys.
  * @property {string | undefined} [after] Resumes after the event with this ID, regardless of `from`.
  * @property {KeysOnly | undefined} [keysOnly] Omits the values.
+ * @property {boolean | undefined} [whole] Adds the event "whole", which marks the ends of transactions.
  */
 
 /**
@@ -155,44 +160,39 @@ export class Client extends Store {
   }
 
   /**
-   * Yields the keys of a range. Pages are read on demand, at different moments.
+   * Yields the keys of a range. Pages are read on demand, at different moments. With `snapshot`, they all show one
+   * moment, whatever the size of the range.
    * @template {boolean} [KeysOnly=false]
    * @param {KeyRange} range
-   * @param {ScanOptions<KeysOnly>} options
+   * @param {ScanOptions<KeysOnly> & {snapshot?: boolean | undefined}} options
    * @returns {AsyncGenerator<Listed<KeysOnly>, void, undefined>}
    */
   async *scan(range, options = {}) {
-    const signals = checkCallOptions(options, SCAN_OPTIONS);
-    /** @type {string | null} */
-    let cursor = null;
-    do {
-      /** @type {Page<Listed<KeysOnly>>} */
-      const page = await this.page(range, { ...options, cursor });
-      for (const entry of page.entries) {
+    const signals = checkCallOptions(options, [...SCAN_OPTIONS, "snapshot"]);
+    if (options.snapshot && options.reverse) throw new TypeError("a snapshot cannot be read in reverse");
+    const pages = options.snapshot ? snapshotPages : currentPages;
+    for await (const entries of pages(this.#transport, query(rangeParameters(range)), options, { signals })) {
+      for (const entry of entries) {
         for (const signal of signals) if (signal.aborted) throw signal.reason;
         yield entry;
       }
-      cursor = page.cursor;
-    } while (cursor);
+    }
   }
 
   /**
-   * Reads one page of a scan.
+   * Reads one page of a scan. With `delimiter`, the range `{prefix, start}` omits the keys and folders before `start`.
    * @template {boolean} [KeysOnly=false]
-   * @param {KeyRange} range
+   * @param {KeyRange | {prefix: Data, start?: Data | undefined}} range
    * @param {ScanOptions<KeysOnly> & PageOptions} options
    * @returns {Promise<Page<Listed<KeysOnly>>>}
    */
   async page(range, options = {}) {
-    const signals = checkCallOptions(options, [...SCAN_OPTIONS, "cursor", "delimiter"]);
-    const { keysOnly, reverse, pageSize, cursor, delimiter } = options;
-    const parameters = { keys_only: keysOnly, reverse, limit: pageSize, delimiter, cursor: cursor ?? undefined };
-    const path = `/v1/kv?${query({ ...rangeParameters(range), ...parameters })}`;
-    return this.#get(path, signals, (reply) => toPage(reply, options));
+    const signals = checkCallOptions(options, [...SCAN_OPTIONS, "cursor", "delimiter", "seen"]);
+    return readPage(this.#transport, query(rangeParameters(range, ["prefix", "start", "end"])), options, { signals });
   }
 
   /**
-   * Returns the keys of a range at one moment, up to 32 MiB.
+   * Returns the keys of a range at one moment, up to 32 MiB. `scan` with `snapshot` has no such limit.
    * @template {boolean} [KeysOnly=false]
    * @param {KeyRange} range
    * @param {Pick<ScanOptions<KeysOnly>, "keysOnly" | "signal">} options
@@ -213,25 +213,27 @@ export class Client extends Store {
    * @returns {Watch<WatchEvent<Listed<KeysOnly>>>}
    */
   watch(range, options = {}) {
-    const signals = checkCallOptions(options, ["from", "after", "keysOnly", "onRetry"]);
-    const { from = "state", after = "", keysOnly } = options;
+    const signals = checkCallOptions(options, ["from", "after", "keysOnly", "whole", "onRetry"]);
+    const { from = "state", after = "", keysOnly, whole } = options;
     const onRetry = callback(options.onRetry ?? (() => {}), "onRetry");
     const keys = rangeParameters(range, ["start", "end", "key", "segment"]);
-    const path = `/v1/watch?${query({ ...keys, from, keys_only: keysOnly })}`;
-    const feed = new Feed(this.#transport, path, after, keysOnly);
+    const path = `/v1/watch?${query({ ...keys, from, keys_only: keysOnly, whole })}`;
+    const feed = new Feed(this.#transport, path, after, (row) => toChange(row, keysOnly));
     return new Watch(feed, (all) => feed.events(all, onRetry), this.#transport.closed, signals);
   }
 
   /**
-   * Yields a new map of all keys, without the prefix: at first and after each change. No map is a partial listing.
+   * Yields an immutable map of all keys, without the prefix: at first and after changes. No map shows part of a listing
+   * or of a transaction.
    * @param {Data} prefix
    * @param {MirrorOptions} options
-   * @returns {Watch<Map<string, Entry>>}
+   * @returns {Watch<ReadonlyMap<string, Entry>>}
    */
   mirror(prefix, options = {}) {
     const signals = checkCallOptions(options, ["onRetry"]);
     const [bytes, onRetry] = [toBytes(prefix), callback(options.onRetry ?? (() => {}), "onRetry")];
-    const feed = new Feed(this.#transport, `/v1/watch?${query({ prefix: bytes, from: "state" })}`, "", false);
+    const path = `/v1/watch?${query({ prefix: bytes, from: "state", whole: true })}`;
+    const feed = new Feed(this.#transport, path, "", toMirrored);
     return new Watch(feed, (all) => mirror(feed.events(all, onRetry), bytes), this.#transport.closed, signals);
   }
 

@@ -18,12 +18,17 @@ import { textField, toListed } from "./rows.js";
  */
 
 /**
- * @template {KeyInfo} [T=Entry]
- * @typedef {object} WatchEvent
- * @property {"reset" | "changes" | "live" | "progress"} kind After "reset", forget all keys: the current ones follow as
- *   "changes" until "live".
+ * @template C
+ * @typedef {object} FeedEvent
+ * @property {"reset" | "changes" | "live" | "whole" | "progress"} kind After "reset", forget all keys: the current ones
+ *   follow as "changes" until "live". With `whole`, the changes up to "live" or "whole" are whole transactions.
  * @property {string} id Resumes a watch after this event.
- * @property {Change<T>[]} changes
+ * @property {C[]} changes
+ */
+
+/**
+ * @template {KeyInfo} [T=Entry]
+ * @typedef {FeedEvent<Change<T>>} WatchEvent
  */
 
 /** @typedef {{event: string, id: string, data: string}} Message */
@@ -39,8 +44,15 @@ const MAX_LINE_LENGTH = 64 << 20;
  */
 export function toChange(row, keysOnly) {
   if (row.deleted) return { key: textField(row, "key"), version: BigInt(row.version), deleted: row.deleted };
-  const onEnd = row.on_end?.endsWith("ms") ? Number.parseInt(row.on_end, 10) : (row.on_end ?? null);
-  return /** @type {Change<Listed<KeysOnly>>} */ (Object.assign(toListed(row, keysOnly), { onEnd }));
+  return /** @type {Change<Listed<KeysOnly>>} */ (Object.assign(toListed(row, keysOnly), { onEnd: toOnEnd(row) }));
+}
+
+/**
+ * @param {Json} row
+ * @returns {OnEnd | null}
+ */
+export function toOnEnd(row) {
+  return row.on_end?.endsWith("ms") ? Number.parseInt(row.on_end, 10) : (row.on_end ?? null);
 }
 
 /** Splits a stream into server-sent events. It never returns an incomplete one. */

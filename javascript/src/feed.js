@@ -2,7 +2,7 @@
 
 import { backoff, now } from "./clock.js";
 import { isRefusal, messageOf } from "./errors.js";
-import { EventParser, toChange } from "./events.js";
+import { EventParser } from "./events.js";
 import { Exchange } from "./exchange.js";
 import { Failure } from "./failure.js";
 import { parseJson } from "./rows.js";
@@ -10,8 +10,8 @@ import { Attempts } from "./servers.js";
 import { Scope, sleep } from "./signals.js";
 import { authorization, isSuccess, requestTimeout } from "./transport.js";
 
-/** @import { Message, WatchEvent } from "./events.js" */
-/** @import { Json, Listed } from "./rows.js" */
+/** @import { FeedEvent, Message } from "./events.js" */
+/** @import { Json } from "./rows.js" */
 /** @import { Transport } from "./transport.js" */
 
 // A server writes to an idle watch every 3 s.
@@ -23,12 +23,12 @@ const MAX_COMMENTS = 10;
 // A reader with a backlog hardly waits for input. One whose waits add up to this time has read all that has arrived.
 const MIN_IDLE_MS = 100;
 
-/** @template {boolean} KeysOnly */
+/** @template C */
 export class Feed {
   #transport;
   #path;
   #after;
-  #keysOnly;
+  #toChange;
   #attempts = new Attempts();
   #hasConnected = false;
   #isLive = false;
@@ -41,14 +41,14 @@ export class Feed {
    * @param {Transport} transport
    * @param {string} path
    * @param {string} after The ID of the event to resume after, or "".
-   * @param {KeysOnly | undefined} keysOnly
+   * @param {(row: Json) => C} toChange
    */
-  constructor(transport, path, after, keysOnly) {
+  constructor(transport, path, after, toChange) {
     if (typeof after !== "string" || !/^[!-~]*$/.test(after)) throw new TypeError("`after` must be the ID of an event");
     this.#transport = transport;
     this.#path = path;
     this.#after = after;
-    this.#keysOnly = keysOnly;
+    this.#toChange = toChange;
   }
 
   get isStale() {
@@ -60,7 +60,7 @@ export class Feed {
    * Yields events until a signal aborts, or until an error that a retry cannot overcome.
    * @param {readonly AbortSignal[]} signals
    * @param {(error: Error) => void} onRetry
-   * @returns {AsyncGenerator<WatchEvent<Listed<KeysOnly>>, never, undefined>}
+   * @returns {AsyncGenerator<FeedEvent<C>, never, undefined>}
    */
   async *events(signals, onRetry) {
     const { servers } = this.#transport;
@@ -106,7 +106,7 @@ export class Feed {
    * @param {string} server
    * @param {string} token
    * @param {Scope} scope
-   * @returns {AsyncGenerator<WatchEvent<Listed<KeysOnly>>, Failure, undefined>}
+   * @returns {AsyncGenerator<FeedEvent<C>, Failure, undefined>}
    */
   async *#connect(server, token, scope) {
     const { fetch, attemptTimeoutMs, servers } = this.#transport;
@@ -154,11 +154,12 @@ export class Feed {
   /**
    * Returns null for a kind of event that this client does not know.
    * @param {Message} message
-   * @returns {WatchEvent<Listed<KeysOnly>> | null}
+   * @returns {FeedEvent<C> | null}
    */
   #accept({ event: kind, id, data }) {
-    if (kind !== "reset" && kind !== "changes" && kind !== "live" && kind !== "progress") return null;
-    const changes = (parseJson(data).changes ?? []).map((/** @type {Json} */ row) => toChange(row, this.#keysOnly));
+    if (kind !== "reset" && kind !== "changes" && kind !== "live" && kind !== "whole" && kind !== "progress")
+      return null;
+    const changes = (parseJson(data).changes ?? []).map(this.#toChange);
     this.#after = id;
     this.#attempts = new Attempts();
     this.#hasConnected = true;

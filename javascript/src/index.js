@@ -36,10 +36,10 @@ export { Watch } from "./watch.js";
 /** @typedef {import("./rows.js").KeyInfo} KeyInfo */
 /** @typedef {import("./rows.js").OnEnd} OnEnd */
 /** @typedef {import("./rows.js").Value} Value */
+/** @typedef {import("./run.js").Transaction} Transaction */
 /** @typedef {import("./session.js").LockOptions} LockOptions */
 /** @typedef {import("./steps.js").PutOptions} PutOptions */
 /** @typedef {import("./store.js").WriteOptions} WriteOptions */
-/** @typedef {import("./transaction.js").Transaction} Transaction */
 
 /**
  * @template {KeyInfo} [T=Entry]

@@ -65,16 +65,17 @@ async function send(transport, { when, steps, isWrite, convert }, limits) {
 /**
  * Returns true if no copy of a transaction has been applied, and none can be applied later.
  *
- * It spends the idempotency key on a transaction with the same keys whose conditions contradict each other. Only one of
- * the two can run. The operations are deletes, because a full prefix admits them and only writes are recorded.
+ * It spends the idempotency key on a transaction with the same keys and ranges whose conditions contradict each other.
+ * Only one of the two can run. The operations are deletes, because a full prefix admits them and only writes are
+ * recorded.
  * @param {Transport} transport
  * @param {Request<unknown> & {body: string}} request
  * @param {Limits} limits
  */
 async function revoke(transport, request, limits) {
-  /** @type {Record<"if" | "then", {key_base64: string}[]>} */
+  /** @type {Record<"if" | "then", {key_base64?: string}[]>} */
   const original = JSON.parse(request.body);
-  const tests = original.if.map(({ key_base64 }) => ({ key_base64, exists: true }));
+  const tests = original.if.map((test) => (test.key_base64 ? { key_base64: test.key_base64, exists: true } : test));
   const deletes = original.then.map(({ key_base64 }) => ({ key_base64, op: "delete" }));
   const never = [...[true, false].map((exists) => ({ key_base64: deletes[0]?.key_base64, exists })), ...tests];
   const body = `{"if":${JSON.stringify(never)},"then":${JSON.stringify(deletes)},"else":[]}`;

@@ -15,6 +15,8 @@ import { compareKeys, fromBase64, percentDecode, toBytes, toText } from "./bytes
  * @typedef {object} Attributes
  * @property {string} key See `toText` for bytes that are not UTF-8.
  * @property {bigint} version
+ * @property {bigint} created The version of the key's creation, or of its last write without `meta`, `onEnd` or
+ *   `session: "retain"`.
  * @property {number} size The length of the value in bytes.
  * @property {Date} modified The approximate time of the last write.
  * @property {string} meta The metadata, which is empty if the key has none.
@@ -47,6 +49,7 @@ import { compareKeys, fromBase64, percentDecode, toBytes, toText } from "./bytes
  * @property {T[]} entries
  * @property {string[]} prefixes With `delimiter`: the common prefixes that stand for the omitted keys.
  * @property {string | null} cursor Requests the next page. Only null ends a scan; a page may be short or empty.
+ * @property {string | null} seen With `seen`: the argument for `If.unchanged`.
  */
 
 /**
@@ -55,7 +58,7 @@ import { compareKeys, fromBase64, percentDecode, toBytes, toText } from "./bytes
  */
 
 // A quote within a string is escaped, so this matches only fields.
-const LARGE_INTEGER = /"(version|number)"\s*:\s*(-?\d+)/g;
+const LARGE_INTEGER = /"(version|created|number)"\s*:\s*(-?\d+)/g;
 
 /**
  * Parses JSON, but returns versions and counters as strings, because `JSON.parse` rounds integers beyond 2^53.
@@ -95,10 +98,12 @@ export function withValue(fields, value) {
  * @param {Json} row
  * @returns {KeyInfo}
  */
-function toKeyInfo(row) {
+export function toKeyInfo(row) {
+  const version = BigInt(row.version);
   return {
     key: textField(row, "key"),
-    version: BigInt(row.version),
+    version,
+    created: row.created ? BigInt(row.created) : version,
     size: row.bytes,
     modified: new Date(row.modified),
     meta: textField(row, "meta"),
@@ -127,11 +132,12 @@ export function toListed(row, keysOnly) {
 /**
  * @template {boolean} KeysOnly
  * @param {Reply} reply
- * @param {{keysOnly?: KeysOnly | undefined, reverse?: boolean | undefined}} options
+ * @param {{keysOnly?: KeysOnly | undefined, reverse?: boolean | undefined, seen?: boolean | undefined}} options
  * @returns {Page<Listed<KeysOnly>>}
  */
-export function toPage(reply, { keysOnly, reverse }) {
+export function toPage(reply, { keysOnly, reverse, seen }) {
   const page = parseJson(reply.body);
+  if (seen && !page.seen) throw new Error("the field seen is missing");
   /** @type {string[]} */
   const prefixes = page.prefixes ?? [];
   if (page.prefixes_base64?.length) {
@@ -139,7 +145,7 @@ export function toPage(reply, { keysOnly, reverse }) {
     prefixes.sort((first, second) => (reverse ? -1 : 1) * compareKeys(first, second));
   }
   const entries = page.keys.map((/** @type {Json} */ row) => toListed(row, keysOnly));
-  return { entries, prefixes, cursor: page.cursor || null };
+  return { entries, prefixes, cursor: page.cursor || null, seen: page.seen ?? null };
 }
 
 /** @param {Reply} reply */
@@ -157,9 +163,11 @@ export function versionOf(reply) {
  */
 export function toFound(key, reply) {
   const { headers, body } = reply;
+  const version = versionOf(reply);
   const attributes = {
     key,
-    version: versionOf(reply),
+    version,
+    created: BigInt(headers.get("Scatter-Created") ?? version),
     size: body.length,
     modified: new Date(headers.get("Last-Modified") ?? 0),
     meta: toText(percentDecode(headers.get("Scatter-Meta") ?? "")),

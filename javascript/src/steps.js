@@ -1,8 +1,9 @@
 // The conditions and the operations of a commit.
 
-import { checkOptions, integer, milliseconds } from "./arguments.js";
+import { checkOptions, integer, milliseconds, rangeParameters } from "./arguments.js";
 import { toBase64 } from "./bytes.js";
 
+/** @import { KeyRange } from "./arguments.js" */
 /** @import { Data } from "./bytes.js" */
 /** @import { OnEnd } from "./rows.js" */
 /** @import { Tenure } from "./tenure.js" */
@@ -44,7 +45,7 @@ function encode(key, fields) {
   return `${json}}`;
 }
 
-/** A condition on one key. The static methods create one. */
+/** A condition on a key or a range. The static methods create one. */
 export class If {
   #json;
   #tenure;
@@ -118,6 +119,26 @@ export class If {
    */
   static atMost(key, bound) {
     return new If(encode(key, { at_most: integer(bound, "a bound") }));
+  }
+
+  /**
+   * The range has no key. It must lie in one partition.
+   * @param {KeyRange} range
+   */
+  static empty(range) {
+    const bounds = Object.entries(rangeParameters(range)).flatMap(([name, bound]) =>
+      bound === undefined ? [] : [[`${name}_base64`, toBase64(bound)]],
+    );
+    return new If(JSON.stringify({ ...Object.fromEntries(bounds), exists: false }));
+  }
+
+  /**
+   * The part of a range that a page covered still has the same keys and versions.
+   * @param {string | null} seen From a page that was read with `seen: true`.
+   */
+  static unchanged(seen) {
+    if (typeof seen !== "string" || !seen) throw new TypeError("expected `seen` of a page read with `seen: true`");
+    return new If(JSON.stringify({ unchanged: seen }));
   }
 
   static {

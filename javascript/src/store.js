@@ -11,7 +11,7 @@ import { transact } from "./transaction.js";
 /** @import { Committed } from "./requests.js" */
 /** @import { Entry, Found } from "./rows.js" */
 /** @import { AddOptions, If, PutOptions } from "./steps.js" */
-/** @import { Transaction } from "./transaction.js" */
+/** @import { Transaction } from "./run.js" */
 /** @import { Transport } from "./transport.js" */
 
 /**
@@ -121,7 +121,8 @@ export class Store {
   /**
    * Runs `work`, commits its writes, and returns its result. An exception discards the writes.
    *
-   * If a key that it read has changed, `work` runs again, so it should have no side effects. At most one run commits.
+   * If a key or range that it read has changed, `work` runs again, so it should have no side effects. At most one run
+   * commits. Calls of one client that compete for a key take turns.
    * Throws `ConflictError` after the client's timeout.
    * @template T
    * @param {(transaction: Transaction) => T | Promise<T>} work

@@ -8,6 +8,7 @@ import { Failure } from "./failure.js";
 import { Semaphore } from "./semaphore.js";
 import { Attempts, Servers } from "./servers.js";
 import { Scope, sleep } from "./signals.js";
+import { Turns } from "./turns.js";
 
 /** @import { Bytes } from "./bytes.js" */
 /** @import { Fetch, Reply } from "./exchange.js" */
@@ -18,7 +19,8 @@ import { Scope, sleep } from "./signals.js";
  * @property {number} [timeoutMs] Replaces the client's timeout.
  * @property {number} [attemptTimeoutMs] Shortens the client's timeout for an attempt.
  * @property {number} [waitUntil] The end of a long poll. The timeout starts then.
- * @property {boolean} [isUrgent] A session needs the request, so it never queues, and can outlast the client's closing.
+ * @property {boolean} [isUrgent] The request never queues, and can outlast the client's closing.
+ * @property {boolean} [hasOneAttempt] A failure is not retried.
  */
 
 /**
@@ -75,6 +77,8 @@ export class Transport {
    * @type {Set<{end(): Promise<void>}>}
    */
   sessions = new Set();
+  /** The queues of the client's transactions. */
+  turns = new Turns();
 
   /**
    * @param {object} settings
@@ -143,6 +147,7 @@ export class Transport {
         // A later "not applied" describes only its own attempt, so it never clears the doubt.
         if (request.isWrite && (outcome.mayHaveApplied || mayHideCopy)) attempts.isInDoubt = true;
         if (isRefusal(outcome.error, ...RECORDED_ERRORS)) attempts.isInDoubt = false;
+        if (limits.hasOneAttempt) throw outcome.error;
         if (request.isKeepAlive) {
           outcome.isRetryable = !isRefusal(outcome.error, "session-not-found");
           outcome.retryAfterMs = Math.min(outcome.retryAfterMs, attemptTimeoutMs);

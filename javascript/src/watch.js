@@ -1,11 +1,5 @@
 // The iterators of watches and mirrors.
 
-import { toBytes, toText } from "./bytes.js";
-
-/** @import { Data } from "./bytes.js" */
-/** @import { WatchEvent } from "./events.js" */
-/** @import { Entry } from "./rows.js" */
-
 /**
  * An iterator from `Client.watch` or `Client.mirror`. It has its own connection, which opens at the first read, and
  * works only while it is read. Leaving a `for await` loop closes it.
@@ -68,34 +62,6 @@ export class Watch {
       yield* items;
     } catch (error) {
       if (!this.#ends.some((signal) => signal.aborted)) throw error;
-    }
-  }
-}
-
-/**
- * Yields a copy of a prefix whenever an event completes it, or changes a complete one.
- * @param {AsyncIterable<WatchEvent>} events
- * @param {Data} prefix
- * @returns {AsyncGenerator<Map<string, Entry>, void, undefined>}
- */
-export async function* mirror(events, prefix) {
-  const { length } = toBytes(prefix);
-  /** @type {Map<string, Entry>} */
-  const state = new Map();
-  let isComplete = false;
-  for await (const { kind, changes } of events) {
-    if (kind === "reset") {
-      state.clear();
-      isComplete = false;
-    }
-    for (const change of changes) {
-      const name = toText(toBytes(change.key).subarray(length));
-      if (change.deleted) state.delete(name);
-      else state.set(name, change);
-    }
-    if (isComplete ? changes.length > 0 : kind === "live") {
-      isComplete = true;
-      yield new Map(state);
     }
   }
 }

@@ -27,9 +27,16 @@ expect<bigint>()((await client.commit([Op.delete("a")])).version);
 expect<number>()(await client.transact(async (txn: Transaction) => (await txn.get("a"))?.value.length ?? 0));
 expect<bigint>()(await client.withLock("lock", {}, (lock) => lock.add("a", 1, { signal: lock.signal })));
 expect<boolean | undefined>()((await client.identity()).prefixes[0]?.write);
+await client.transact(async (txn) => {
+  expect<string | undefined>()((await txn.scan("a/", { limit: 1 }))[0]?.text);
+  // @ts-expect-error The scan has no values.
+  (await txn.scan("a/", { keysOnly: true }))[0]?.text;
+  txn.add("a", 1n);
+});
+await client.commit([], { when: [If.empty("b/"), If.unchanged((await client.page("a/", { seen: true })).seen)] });
 
 for await (const entry of client.scan({ start: "a/1" })) new Blob([entry.value]);
-for await (const state of client.mirror("a/")) expect<Map<string, Entry>>()(state);
+for await (const state of client.mirror("a/")) expect<ReadonlyMap<string, Entry>>()(state);
 for await (const { changes } of client.watch({ key: "a" })) {
   for (const change of changes) expect<string>()(change.deleted ? change.deleted : change.text);
 }
@@ -55,5 +62,7 @@ await client.delete("a", { when: [Op.delete("a")] });
 (await client.get("a"))?.ttlMs;
 // @ts-expect-error The scan has no values.
 for await (const entry of client.scan("a/", { keysOnly: true })) entry.value;
+// @ts-expect-error A mirror's state is immutable.
+for await (const state of client.mirror("a/")) state.delete("a");
 // @ts-expect-error A change may be a delete.
 for await (const { changes } of client.watch("a/")) changes[0]?.text;

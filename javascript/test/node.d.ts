@@ -40,3 +40,4 @@ declare module "node:path";
 declare module "node:readline";
 declare module "node:timers/promises";
 declare module "node:url";
+declare module "node:util";

@@ -16,23 +16,29 @@ export class Client extends Store {
      */
     deletePrefix(prefix: Data, options?: Abortable): Promise<number>;
     /**
-     * Yields the keys of a range. Pages are read on demand, at different moments.
+     * Yields the keys of a range. Pages are read on demand, at different moments. With `snapshot`, they all show one
+     * moment, whatever the size of the range.
      * @template {boolean} [KeysOnly=false]
      * @param {KeyRange} range
-     * @param {ScanOptions<KeysOnly>} options
+     * @param {ScanOptions<KeysOnly> & {snapshot?: boolean | undefined}} options
      * @returns {AsyncGenerator<Listed<KeysOnly>, void, undefined>}
      */
-    scan<KeysOnly extends boolean = false>(range: KeyRange, options?: ScanOptions<KeysOnly>): AsyncGenerator<Listed<KeysOnly>, void, undefined>;
+    scan<KeysOnly extends boolean = false>(range: KeyRange, options?: ScanOptions<KeysOnly> & {
+        snapshot?: boolean | undefined;
+    }): AsyncGenerator<Listed<KeysOnly>, void, undefined>;
     /**
-     * Reads one page of a scan.
+     * Reads one page of a scan. With `delimiter`, the range `{prefix, start}` omits the keys and folders before `start`.
      * @template {boolean} [KeysOnly=false]
-     * @param {KeyRange} range
+     * @param {KeyRange | {prefix: Data, start?: Data | undefined}} range
      * @param {ScanOptions<KeysOnly> & PageOptions} options
      * @returns {Promise<Page<Listed<KeysOnly>>>}
      */
-    page<KeysOnly extends boolean = false>(range: KeyRange, options?: ScanOptions<KeysOnly> & PageOptions): Promise<Page<Listed<KeysOnly>>>;
+    page<KeysOnly extends boolean = false>(range: KeyRange | {
+        prefix: Data;
+        start?: Data | undefined;
+    }, options?: ScanOptions<KeysOnly> & PageOptions): Promise<Page<Listed<KeysOnly>>>;
     /**
-     * Returns the keys of a range at one moment, up to 32 MiB.
+     * Returns the keys of a range at one moment, up to 32 MiB. `scan` with `snapshot` has no such limit.
      * @template {boolean} [KeysOnly=false]
      * @param {KeyRange} range
      * @param {Pick<ScanOptions<KeysOnly>, "keysOnly" | "signal">} options
@@ -53,12 +59,13 @@ export class Client extends Store {
         segment: string;
     }, options?: WatchOptions<KeysOnly> & MirrorOptions): Watch<WatchEvent<Listed<KeysOnly>>>;
     /**
-     * Yields a new map of all keys, without the prefix: at first and after each change. No map is a partial listing.
+     * Yields an immutable map of all keys, without the prefix: at first and after changes. No map shows part of a listing
+     * or of a transaction.
      * @param {Data} prefix
      * @param {MirrorOptions} options
-     * @returns {Watch<Map<string, Entry>>}
+     * @returns {Watch<ReadonlyMap<string, Entry>>}
      */
-    mirror(prefix: Data, options?: MirrorOptions): Watch<Map<string, Entry>>;
+    mirror(prefix: Data, options?: MirrorOptions): Watch<ReadonlyMap<string, Entry>>;
     /**
      * Creates a session, and keeps it alive until it is ended or lost. `signal` cancels only the creation.
      * @param {SessionOptions} options
@@ -138,7 +145,7 @@ export type ScanOptions<KeysOnly extends boolean = false> = {
      */
     reverse?: boolean | undefined;
     /**
-     * The maximum number of keys in a page: 1,000 by default, at most 10,000.
+     * The maximum number of keys in a page, up to 10,000.
      */
     pageSize?: number | undefined;
     signal?: AbortSignal | undefined;
@@ -152,6 +159,10 @@ export type PageOptions = {
      * With "/", a folder of keys appears once, in the page's `prefixes`.
      */
     delimiter?: Data | undefined;
+    /**
+     * Gives the page a token for `If.unchanged`. It needs a range in one partition.
+     */
+    seen?: boolean | undefined;
 };
 export type MirrorOptions = {
     /**
@@ -176,6 +187,10 @@ export type WatchOptions<KeysOnly extends boolean = false> = {
      * Omits the values.
      */
     keysOnly?: KeysOnly | undefined;
+    /**
+     * Adds the event "whole", which marks the ends of transactions.
+     */
+    whole?: boolean | undefined;
 };
 export type SessionOptions = {
     /**

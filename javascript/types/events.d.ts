@@ -5,6 +5,11 @@
  * @returns {Change<Listed<KeysOnly>>}
  */
 export function toChange<KeysOnly extends boolean>(row: Json, keysOnly: KeysOnly | undefined): Change<Listed<KeysOnly>>;
+/**
+ * @param {Json} row
+ * @returns {OnEnd | null}
+ */
+export function toOnEnd(row: Json): OnEnd | null;
 /** Splits a stream into server-sent events. It never returns an incomplete one. */
 export class EventParser {
     /** The number of comments since the last event. */
@@ -31,18 +36,19 @@ export type Change<T extends KeyInfo = Entry> = (T & {
     onEnd: OnEnd | null;
     deleted?: undefined;
 }) | Deletion;
-export type WatchEvent<T extends KeyInfo = Entry> = {
+export type FeedEvent<C> = {
     /**
-     * After "reset", forget all keys: the current ones follow as
-     * "changes" until "live".
+     * After "reset", forget all keys: the current ones
+     * follow as "changes" until "live". With `whole`, the changes up to "live" or "whole" are whole transactions.
      */
-    kind: "reset" | "changes" | "live" | "progress";
+    kind: "reset" | "changes" | "live" | "whole" | "progress";
     /**
      * Resumes a watch after this event.
      */
     id: string;
-    changes: Change<T>[];
+    changes: C[];
 };
+export type WatchEvent<T extends KeyInfo = Entry> = FeedEvent<Change<T>>;
 export type Message = {
     event: string;
     id: string;
@@ -50,6 +56,6 @@ export type Message = {
 };
 import type { Json } from "./rows.js";
 import type { Listed } from "./rows.js";
+import type { OnEnd } from "./rows.js";
 import type { KeyInfo } from "./rows.js";
 import type { Entry } from "./rows.js";
-import type { OnEnd } from "./rows.js";

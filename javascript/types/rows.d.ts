@@ -19,6 +19,11 @@ export function textField(row: Json, name: string): string;
 export function withValue<T extends object>(fields: T, value: Bytes): T & Value;
 /**
  * @param {Json} row
+ * @returns {KeyInfo}
+ */
+export function toKeyInfo(row: Json): KeyInfo;
+/**
+ * @param {Json} row
  * @returns {Entry}
  */
 export function toEntry(row: Json): Entry;
@@ -31,12 +36,13 @@ export function toListed<KeysOnly extends boolean>(row: Json, keysOnly: KeysOnly
 /**
  * @template {boolean} KeysOnly
  * @param {Reply} reply
- * @param {{keysOnly?: KeysOnly | undefined, reverse?: boolean | undefined}} options
+ * @param {{keysOnly?: KeysOnly | undefined, reverse?: boolean | undefined, seen?: boolean | undefined}} options
  * @returns {Page<Listed<KeysOnly>>}
  */
-export function toPage<KeysOnly extends boolean>(reply: Reply, { keysOnly, reverse }: {
+export function toPage<KeysOnly extends boolean>(reply: Reply, { keysOnly, reverse, seen }: {
     keysOnly?: KeysOnly | undefined;
     reverse?: boolean | undefined;
+    seen?: boolean | undefined;
 }): Page<Listed<KeysOnly>>;
 /** @param {Reply} reply */
 export function versionOf(reply: Reply): bigint;
@@ -62,6 +68,11 @@ export type Attributes = {
      */
     key: string;
     version: bigint;
+    /**
+     * The version of the key's creation, or of its last write without `meta`, `onEnd` or
+     * `session: "retain"`.
+     */
+    created: bigint;
     /**
      * The length of the value in bytes.
      */
@@ -106,6 +117,10 @@ export type Page<T extends KeyInfo = Entry> = {
      * Requests the next page. Only null ends a scan; a page may be short or empty.
      */
     cursor: string | null;
+    /**
+     * With `seen`: the argument for `If.unchanged`.
+     */
+    seen: string | null;
 };
 /**
  * A document from a server. The functions that decode one throw if it lacks a field that they need.

@@ -13,6 +13,7 @@ export function isRewrite(operation: Op, key: Data): boolean;
  * @returns {T[]}
  */
 export function checkSteps<T extends If | Op>(steps: readonly T[], type: typeof If | typeof Op, name: string): T[];
+/** @import { KeyRange } from "./arguments.js" */
 /** @import { Data } from "./bytes.js" */
 /** @import { OnEnd } from "./rows.js" */
 /** @import { Tenure } from "./tenure.js" */
@@ -38,7 +39,7 @@ export let openCondition: (condition: If) => {
 };
 /** @type {(operation: Op) => string} */
 export let openOperation: (operation: Op) => string;
-/** A condition on one key. The static methods create one. */
+/** A condition on a key or a range. The static methods create one. */
 export class If {
     /**
      * The key exists.
@@ -80,6 +81,16 @@ export class If {
      * @param {bigint | number} bound
      */
     static atMost(key: Data, bound: bigint | number): If;
+    /**
+     * The range has no key. It must lie in one partition.
+     * @param {KeyRange} range
+     */
+    static empty(range: KeyRange): If;
+    /**
+     * The part of a range that a page covered still has the same keys and versions.
+     * @param {string | null} seen From a page that was read with `seen: true`.
+     */
+    static unchanged(seen: string | null): If;
     /**
      * @private
      * @param {string} json
@@ -145,4 +156,5 @@ export type AddOptions = {
 };
 import type { Data } from "./bytes.js";
 import type { Tenure } from "./tenure.js";
+import type { KeyRange } from "./arguments.js";
 import type { OnEnd } from "./rows.js";

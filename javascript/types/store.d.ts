@@ -3,7 +3,7 @@
 /** @import { Committed } from "./requests.js" */
 /** @import { Entry, Found } from "./rows.js" */
 /** @import { AddOptions, If, PutOptions } from "./steps.js" */
-/** @import { Transaction } from "./transaction.js" */
+/** @import { Transaction } from "./run.js" */
 /** @import { Transport } from "./transport.js" */
 /**
  * @typedef {object} WriteOptions
@@ -73,7 +73,8 @@ export class Store {
     /**
      * Runs `work`, commits its writes, and returns its result. An exception discards the writes.
      *
-     * If a key that it read has changed, `work` runs again, so it should have no side effects. At most one run commits.
+     * If a key or range that it read has changed, `work` runs again, so it should have no side effects. At most one run
+     * commits. Calls of one client that compete for a key take turns.
      * Throws `ConflictError` after the client's timeout.
      * @template T
      * @param {(transaction: Transaction) => T | Promise<T>} work
@@ -103,6 +104,6 @@ import type { PutOptions } from "./steps.js";
 import type { AddOptions } from "./steps.js";
 import { Op } from "./steps.js";
 import type { Committed } from "./requests.js";
-import type { Transaction } from "./transaction.js";
+import type { Transaction } from "./run.js";
 import type { Transport } from "./transport.js";
 import type { If } from "./steps.js";

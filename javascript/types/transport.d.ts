@@ -38,6 +38,8 @@ export class Transport {
     sessions: Set<{
         end(): Promise<void>;
     }>;
+    /** The queues of the client's transactions. */
+    turns: Turns;
     servers: Servers;
     token: () => Promise<string>;
     fetch: Fetch;
@@ -81,9 +83,13 @@ export type Limits = {
      */
     waitUntil?: number;
     /**
-     * A session needs the request, so it never queues, and can outlast the client's closing.
+     * The request never queues, and can outlast the client's closing.
      */
     isUrgent?: boolean;
+    /**
+     * A failure is not retried.
+     */
+    hasOneAttempt?: boolean;
 };
 export type Request<T> = {
     method: string;
@@ -104,6 +110,7 @@ export type Request<T> = {
      */
     isKeepAlive?: boolean;
 };
+import { Turns } from "./turns.js";
 import { Servers } from "./servers.js";
 import type { Fetch } from "./exchange.js";
 import { Attempts } from "./servers.js";

@@ -1,14 +1,4 @@
 /**
- * Yields a copy of a prefix whenever an event completes it, or changes a complete one.
- * @param {AsyncIterable<WatchEvent>} events
- * @param {Data} prefix
- * @returns {AsyncGenerator<Map<string, Entry>, void, undefined>}
- */
-export function mirror(events: AsyncIterable<WatchEvent>, prefix: Data): AsyncGenerator<Map<string, Entry>, void, undefined>;
-/** @import { Data } from "./bytes.js" */
-/** @import { WatchEvent } from "./events.js" */
-/** @import { Entry } from "./rows.js" */
-/**
  * An iterator from `Client.watch` or `Client.mirror`. It has its own connection, which opens at the first read, and
  * works only while it is read. Leaving a `for await` loop closes it.
  * @template T
@@ -37,6 +27,3 @@ export class Watch<T> {
     [Symbol.asyncIterator](): this;
     #private;
 }
-import type { WatchEvent } from "./events.js";
-import type { Data } from "./bytes.js";
-import type { Entry } from "./rows.js";

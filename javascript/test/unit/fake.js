@@ -72,14 +72,26 @@ export const unreachable = fail({ code: "ECONNREFUSED", syscall: "connect" });
 export const written = ok({ succeeded: true, version: 7, results: [{}] });
 export const rejected = ok({ succeeded: false, failed: 0, results: [] });
 
+/** @param {string[]} keys */
+export const rows = (keys) => keys.map((key) => ({ key, version: 1, value: "1" }));
+
 /**
- * Returns the keys of a transaction's conditions or operations.
+ * @param {string[]} keys
+ * @param {string} seen
+ * @param {string} [cursor]
+ */
+export const page = (keys, seen, cursor) => ok({ keys: rows(keys), seen, cursor });
+
+/**
+ * Returns a transaction's conditions or operations.
  * @param {Sent | undefined} request
  * @param {"if" | "then"} list
- * @returns {string[]}
+ * @returns {any[]}
  */
-export function keysOf(request, list) {
-  return JSON.parse(String(request?.init.body))[list].map((/** @type {{key_base64: string}} */ step) =>
-    atob(step.key_base64),
-  );
-}
+export const stepsOf = (request, list) => JSON.parse(String(request?.init.body))[list];
+
+/**
+ * @param {Sent | undefined} request
+ * @param {"if" | "then"} list
+ */
+export const keysOf = (request, list) => stepsOf(request, list).map((step) => atob(step.key_base64));

@@ -80,11 +80,35 @@ test("a mirror yields only complete states", async () => {
   const deletion = event("changes", "8", { changes: [{ key: "p/c", version: 2, deleted: "expired" }] });
   const first = [event("reset", "1"), put("2", "p/a"), put("3", "p/b"), event("live", "4"), event("progress", "4")];
   const second = [event("reset", "5"), put("6", "p/c"), event("progress", "6"), null];
-  const { client } = connect([stream(...first, ...second), stream(put("6", "p/d"), event("live", "7"), deletion)]);
+  const third = [put("6", "p/d"), event("live", "7"), deletion, event("whole", "8")];
+  const { client } = connect([stream(...first, ...second), stream(...third)]);
   const states = client.mirror("p/");
   const seen = [await finish(states.next()), await finish(states.next()), await finish(states.next())];
   assert.equal(seen.map(({ value = new Map() }) => [...value.keys()].join("+")).join(), "a+b,c+d,d");
   states.close();
+});
+
+test("a mirror yields only whole states, and none without a change", async () => {
+  const [live, whole] = [event("live", "1"), event("whole", "1")];
+  const first = [event("reset", "1"), live, put("2", "a"), event("progress", "2"), put("3", "b"), whole, whole, null];
+  const later = [stream(live, put("4", "c"), null), stream(put("5", "d"), live)];
+  const { client, requests } = connect([stream(...first), ...later]);
+  const states = client.mirror("");
+  const seen = [await finish(states.next()), await finish(states.next()), await finish(states.next())];
+  assert.equal(seen.map(({ value }) => [...(value?.keys() ?? [])].join("+")).join(), ",a+b,a+b+c+d");
+  assert.match(requests[0]?.path ?? "", /&whole=true/);
+  states.close();
+});
+
+test("a mirror's entry has the same fields as a watch's, and is frozen", async () => {
+  const row = { key: "a", version: 2, created: 1, value_base64: "/2E=", bytes: 2, modified: "2027-01-01T00:00:00Z" };
+  const changes = [{ ...row, meta: "m", session: "s", on_end: "5ms" }];
+  const { client, requests } = connect(stream(event("changes", "1", { changes }), event("live", "1")));
+  const entry = (await client.mirror("").next()).value?.get("a");
+  assert.deepEqual({ ...entry }, { ...(await client.watch("", { whole: true }).next()).value?.changes[0] });
+  assert.ok(entry?.text === "\udcffa" && Object.isFrozen(entry));
+  assert.match(requests[1]?.path ?? "", /&whole=true/);
+  await client.close();
 });
 
 test("a watch is stale until it is live, with a backlog, and while it is disconnected", async () => {
