@@ -8,7 +8,7 @@ const { Client, If, Op, toBytes } = scatter;
 
 /** @typedef {Record<string, any>} Command */
 
-const BYTES_FIELDS = ["key", "value", "prefix", "start", "end"];
+const BYTES_FIELDS = ["key", "value", "prefix", "start", "end", "meta"];
 const ERROR_KINDS = Object.entries({
   unknown: scatter.UnknownOutcomeError,
   session_lost: scatter.SessionLostError,
@@ -37,13 +37,30 @@ function send(message) {
   console.log(JSON.stringify(message, (_, value) => (typeof value === "bigint" ? String(value) : value)));
 }
 
-/** @param {{key: string, version: bigint, value?: Uint8Array} | null} entry */
+/** @param {({key: string, version: bigint, deleted?: string | undefined} & Partial<scatter.Found>) | null} entry */
 function toRow(entry) {
-  return entry && { key: encode(entry.key), version: entry.version, value: entry.value ? encode(entry.value) : null };
+  if (!entry) return null;
+  const { key, version, value, meta = "", session, size, modified, deleted: cause } = entry;
+  const fields = { version, session, size, modified_ms: modified?.getTime(), cause };
+  return { key: encode(key), value: value ? encode(value) : null, meta: encode(meta), ...fields };
+}
+
+/** @param {{key: string, value: Uint8Array}} entry */
+const toPair = ({ key, value }) => ({ key: encode(key), value: encode(value) });
+
+/** @param {Command} command */
+const toRange = ({ prefix, start, end }) => (start || end ? { start, end } : (prefix ?? ""));
+
+/** @param {Command} command */
+function toPutOptions({ ttl_ms: ttlMs, session, retain_session, on_end: onEnd, meta }) {
+  return { ttlMs, session: retain_session ? "retain" : objects.get(session), onEnd, meta };
 }
 
 /** @param {Command} condition */
-function toCondition({ key, exists, version, value, at_least, at_most }) {
+function toCondition({ key, exists, version, value, meta, at_least, at_most, empty, unchanged }) {
+  if (empty !== undefined) return If.empty(toRange(empty));
+  if (unchanged !== undefined) return If.unchanged(unchanged);
+  if (meta !== undefined) return If.meta(key, meta);
   if (exists !== undefined) return exists ? If.exists(key) : If.absent(key);
   if (version !== undefined) return If.version(key, BigInt(version));
   if (value !== undefined) return If.value(key, value);
@@ -51,9 +68,26 @@ function toCondition({ key, exists, version, value, at_least, at_most }) {
 }
 
 /** @param {Command} step */
-function toOperation({ op, key, value, by, ttl_ms: ttlMs, session }) {
-  if (op === "put") return Op.put(key, value, { ttlMs, session: objects.get(session) });
+function toOperation(step) {
+  const { op, key, value, by, ttl_ms: ttlMs } = step;
+  if (op === "put") return Op.put(key, value, toPutOptions(step));
   return op === "add" ? Op.add(key, BigInt(by), { ttlMs }) : Op.delete(key);
+}
+
+/**
+ * Runs one step of a script, and returns its result.
+ * @param {scatter.Transaction} txn
+ * @param {Command} step
+ */
+async function runStep(txn, step) {
+  const { op, key, value, by, limit, reverse } = step;
+  if (op === "scan") return (await txn.scan(toRange(step), { limit, reverse })).map(toPair);
+  if (op === "get") return txn.get(key).then((found) => found && encode(found.value));
+  if (op === "put") txn.put(key, value);
+  else if (op === "delete") txn.delete(key);
+  else if (op === "add") txn.add(key, BigInt(by));
+  else if (op !== "stop_unless_empty") throw new Error(`the step ${op} is unknown`);
+  return null;
 }
 
 /**
@@ -76,11 +110,19 @@ const commands = {
   get: async ({ key, signal }) => ({ entry: toRow(await client.get(key, { signal })) }),
   get_many: async ({ keys, signal }) => ({ entries: (await client.getMany(keys.map(decode), { signal })).map(toRow) }),
   ttl: async ({ key, signal }) => ({ ttl_ms: await client.ttlMs(key, { signal }) }),
-  async scan({ prefix, start, end, reverse, keys_only: keysOnly, page_size: pageSize, signal }) {
-    const range = start || end ? { start, end } : (prefix ?? "");
+  async scan(command) {
+    const { reverse, keys_only: keysOnly, page_size: pageSize, snapshot, take = Infinity, signal } = command;
     const entries = [];
-    for await (const entry of client.scan(range, { reverse, keysOnly, pageSize, signal })) entries.push(toRow(entry));
-    return { entries };
+    for await (const entry of client.scan(toRange(command), { reverse, keysOnly, pageSize, snapshot, signal })) {
+      if (entries.push(toRow(entry)) >= take) break;
+    }
+    return { entries: entries.slice(0, take) };
+  },
+  async page({ prefix, start, end, delimiter, limit: pageSize, cursor, reverse, keys_only: keysOnly, seen, signal }) {
+    const options = { delimiter: delimiter ? "/" : undefined, pageSize, cursor, reverse, keysOnly, seen, signal };
+    const page = await client.page(start || end ? { prefix, start, end } : (prefix ?? ""), options);
+    const folders = page.prefixes.map(encode);
+    return { entries: page.entries.map(toRow), folders, cursor: page.cursor, seen: page.seen };
   },
   snapshot: async ({ prefix, signal }) => ({ entries: (await client.snapshot(prefix, { signal })).map(toRow) }),
   async usage({ prefix, signal }) {
@@ -88,7 +130,7 @@ const commands = {
     return { usage: { keys: String(keys), bytes: String(bytes), exceeded } };
   },
   async put(command) {
-    const options = { ...guards(command), ttlMs: command.ttl_ms, session: objects.get(command.session) };
+    const options = { ...guards(command), ...toPutOptions(command) };
     return { version: await store(command).put(command.key, command.value, options) };
   },
   delete: async (command) => ({ deleted: await store(command).delete(command.key, guards(command)) }),
@@ -108,14 +150,29 @@ const commands = {
     }, guards(command));
     return { runs };
   },
-  async watch({ id, prefix, key, after, signal }) {
-    for await (const event of client.watch(key ? { key } : prefix, { after, signal })) {
+  async script(command) {
+    let runs = 0;
+    const results = await store(command).transact(async (txn) => {
+      runs++;
+      /** @type {Awaited<ReturnType<typeof runStep>>[]} */
+      const results = [];
+      for (const step of command.steps) {
+        if (step.op === "stop_unless_empty" && results.at(-1)?.length) break;
+        results.push(await runStep(txn, step));
+      }
+      return results;
+    }, guards(command));
+    return { runs, results };
+  },
+  async watch({ id, prefix, key, after, from_now, keys_only: keysOnly, whole, signal }) {
+    const from = from_now ? "now" : "state";
+    for await (const event of client.watch(key ? { key } : prefix, { from, after, keysOnly, whole, signal })) {
       send({ id, item: { ...event, changes: event.changes.map(toRow) } });
     }
   },
   async mirror({ id, prefix, signal }) {
     for await (const state of client.mirror(prefix, { signal })) {
-      send({ id, item: { entries: Array.from(state.values(), toRow) } });
+      send({ id, item: { entries: Array.from(state.values(), toPair) } });
     }
   },
   async open_session({ id, ttl_ms: ttlMs, signal }) {
