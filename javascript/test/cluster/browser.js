@@ -72,6 +72,7 @@ export async function testBrowser(context, gateway, pages) {
       meta: "text/plain",
       counter: "9223372036854775807",
       afterRelease: "LockLostError",
+      listed: ["browser/counter"],
     });
   });
 }

@@ -23,7 +23,7 @@ export async function testCalls(context, gateway) {
     for (const entry of [bound, await client.get("meta/bound"), ...(await client.snapshot("meta/b"))]) {
       const fields = [entry?.key, entry?.version, entry?.text, entry?.size, entry?.meta, entry?.session];
       assert.deepEqual(fields, ["meta/bound", bound.version, "22", 2, meta, session.id]);
-      assert.ok(Number(entry?.modified) > 0);
+      assert.ok(Number(entry?.modified) > 0 && entry?.created === version);
     }
     for await (const { changes } of client.watch({ key: "meta/bound" })) {
       if (!changes[0]) continue;

@@ -52,6 +52,11 @@ export async function testGuide(context, gateway) {
       await start(context, [...NPM, "install", await prepare(context, newDirectory())], project).wait();
       const installed = `${project}/node_modules/scatter-client`;
       assert.ok(existsSync(`${installed}/${JSON.parse(readFileSync(`${installed}/package.json`)).exports.types}`));
+      const paths = String(readFileSync(TOP + GUIDE)).match(/node_modules\/[\w/-]+\.js/g);
+      assert.ok(
+        paths?.some((path) => existsSync(`${project}/${path}`)),
+        "the guide names a file for browsers",
+      );
       await client.deletePrefix("reports/");
       // The program must exit by itself, and without warnings.
       const guide = run(context, blocks(GUIDE, "js").join("\n").replace(ELECTION, ""));

@@ -19,8 +19,11 @@ export async function check(servers, timeoutMs) {
   await lock.release();
   const afterRelease = await lock.delete(key).catch((error) => error.name);
   const meta = (await client.get(key))?.meta;
+  // A paged snapshot needs response headers that CORS must expose.
+  const listed = [];
+  for await (const { key } of client.scan("browser/c", { snapshot: true })) listed.push(key);
   await client.close();
   // The guide's example runs on the same page.
   while (!document.body.innerText.includes("mode: fast")) await new Promise((resolve) => setTimeout(resolve, 50));
-  return { isSecureContext, reads, meta, counter, afterRelease };
+  return { isSecureContext, reads, meta, counter, afterRelease, listed };
 }
