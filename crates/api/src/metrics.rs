@@ -4,6 +4,7 @@ use crate::backend::ReadPath;
 use http::Method;
 use scatter_service::Kind;
 use scatter_service::metrics::{Counters, Durations, SampledMetric, SamplingCollector};
+use scatter_service::security::RequestTotals;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -53,6 +54,9 @@ impl RequestKind {
         "session",
         "usage",
     ];
+
+    /// The requests whose latency the admin page plots. Many of the others wait or run long by design.
+    const PLOTTED: [Self; 7] = [Self::Get, Self::Head, Self::Put, Self::Delete, Self::Scan, Self::Txn, Self::Add];
 }
 
 impl From<&Method> for RequestKind {
@@ -103,6 +107,7 @@ pub struct ApiMetrics {
     seconds: Durations,
     pub(crate) reads: Counters,
     shed: Counters,
+    pub(crate) false_conditions: Counters,
     /// Bytes of request bodies in memory. The request body budget also updates this gauge.
     pub(crate) body_bytes: Arc<AtomicUsize>,
     /// Bytes of the reply budget in use.
@@ -156,6 +161,12 @@ impl ApiMetrics {
                 &["operation"],
                 &operations,
             )?,
+            false_conditions: Counters::new(
+                "scatter_txn_false_conditions_total",
+                "Transactions of the data API that had a false condition, with or without an else branch.",
+                &[],
+                &[Vec::new()],
+            )?,
             body_bytes: Arc::default(),
             reply_bytes: Arc::default(),
             watchers: Arc::default(),
@@ -178,6 +189,7 @@ impl ApiMetrics {
         registry.register(Box::new(metrics.seconds.clone()))?;
         registry.register(Box::new(metrics.reads.clone()))?;
         registry.register(Box::new(metrics.shed.clone()))?;
+        registry.register(Box::new(metrics.false_conditions.clone()))?;
         registry.register(Box::new(metrics.watch_events.clone()))?;
         registry.register(Box::new(metrics.watch_resets.clone()))?;
         for (name, help, value) in [
@@ -190,6 +202,20 @@ impl ApiMetrics {
             SamplingCollector::register(registry, vec![gauge], move || value.clone())?;
         }
         Ok(metrics)
+    }
+
+    /// Returns the totals for the server's report to the admin server.
+    #[must_use]
+    pub fn totals(&self) -> RequestTotals {
+        let latencies = self.seconds.buckets(&RequestKind::PLOTTED.map(|kind| kind as usize));
+        let mut totals = RequestTotals { requests: 0, errors: 0, latencies };
+        for (index, (_, status)) in STATUSES.iter().cycle().take(RequestKind::NAMES.len() * STATUSES.len()).enumerate()
+        {
+            let count = self.requests.value(index);
+            totals.requests += count;
+            totals.errors += if status.starts_with('5') { count } else { 0 };
+        }
+        totals
     }
 
     /// Adds the size of a small request body to the `body_bytes` gauge. The memory budget updates the gauge for larger
@@ -210,5 +236,23 @@ impl ApiMetrics {
         let status = STATUSES.iter().position(|(known, _)| *known == status).unwrap_or(other);
         self.requests.increment(operation as usize * STATUSES.len() + status);
         self.seconds.observe(operation as usize, duration);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn totals_count_server_errors_but_not_quotas_and_time_no_long_poll() {
+        let metrics = ApiMetrics::register(&prometheus::Registry::new()).unwrap();
+        for status in [200, 412, 503, 507] {
+            metrics.record_response(RequestKind::Txn, status, Duration::from_millis(1));
+        }
+        metrics.record_response(RequestKind::Wait, 504, Duration::from_secs(60));
+        let RequestTotals { requests, errors, latencies } = metrics.totals();
+        assert_eq!((requests, errors, latencies.iter().sum::<u64>()), (5, 2, 4));
+        let p99 = Durations::quantile(&latencies, 0.99).unwrap();
+        assert!((800..=1600).contains(&p99.as_micros()), "{p99:?}");
     }
 }

@@ -81,6 +81,11 @@ pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) 
             output.line(&format!("hot {kind}: {name} ({reads} % of reads, {writes} % of writes)"))?;
         }
     }
+    for key in detail.hot.iter().flat_map(|hot| &hot.contended) {
+        let (conditions, waits) = (key.false_conditions, key.lock_waits);
+        let name = text_cell(&key.name);
+        output.line(&format!("contended key: {name} (false conditions: {conditions}, lock waits: {waits})"))?;
+    }
     for problem in &detail.problems {
         output.line(&format!("problem: {}", text_cell(&problem.text)))?;
     }

@@ -6,6 +6,7 @@ mod history;
 mod plans;
 mod ring;
 mod teams;
+mod traffic;
 
 pub use history::{DecisionDetail, History, HistoryEntry};
 pub use plans::{
@@ -14,3 +15,4 @@ pub use plans::{
 };
 pub use ring::{Epoch, Group, GroupDetail, Lookup, Member, Node, Nodes, Operation, Problem, Replica, Ring};
 pub use teams::{Partition, Partitions, Team, Teams};
+pub use traffic::{Traffic, TrafficSample};

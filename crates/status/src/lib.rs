@@ -29,7 +29,7 @@ mod schema;
 pub use check::Check;
 pub use findings::{BrokenLink, Campaigns, DiskFinding, Leaderless, Lifetimes, SecurityProblem, Stall};
 pub use health::{AuditLoss, AuthFile, Clock, Health, NodeHealth, Waiting};
-pub use load::{Balancing, Blocked, CopyProgress, Degraded, Hot, HotName, HotSpot, Load, ReplicaLoad};
+pub use load::{Balancing, Blocked, ContendedKey, CopyProgress, Degraded, Hot, HotName, HotSpot, Load, ReplicaLoad};
 pub use node::{Cluster, Disk, LastBackup, Node, RestorePoint, Status};
 pub use policy::{ActionDetail, Decision};
 pub use replica::{Configuration, Link, Links, Member, Pending, Range, Recovery, Replica};
@@ -48,7 +48,7 @@ pub type Settings = BTreeMap<String, Value>;
 /// The maximum length of the lists `elections`, `leaderless` and `broken_forwarding`.
 pub const MAX_LISTED: u32 = 32;
 
-/// The maximum number of hot partitions, and of hot keys, for one group.
+/// The maximum number of hot partitions, of hot keys, and of contended keys, for one group.
 pub const MAX_HOT: u32 = 5;
 
 /// Deserializes a malformed detail as not reported, so that the rest of the document stays usable.

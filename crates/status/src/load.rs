@@ -98,7 +98,7 @@ pub struct CopyProgress {
     pub total_bytes: u64,
 }
 
-/// The hottest partitions and keys of a busy group.
+/// The hottest partitions and keys of a busy group, and its contended keys.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Hot {
     /// The partitions with at least 5 % of the reads or writes, the hottest first.
@@ -107,6 +107,21 @@ pub struct Hot {
     /// The same for the keys that the user may read.
     #[schemars(length(max = crate::MAX_HOT))]
     pub keys: Vec<HotName>,
+    /// The keys that the user may read and that had the most conflicts within the last minute. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = crate::MAX_HOT))]
+    pub contended: Vec<ContendedKey>,
+}
+
+/// A key for which requests compete. The counts are lower bounds.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ContendedKey {
+    /// The name, with escapes if it is not UTF-8.
+    pub name: String,
+    /// The writes whose condition on the key's version, value or absence was false.
+    pub false_conditions: u64,
+    /// The times that a request has waited for a transaction's lock on the key.
+    pub lock_waits: u64,
 }
 
 /// A hot partition or key.

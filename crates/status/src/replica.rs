@@ -65,7 +65,7 @@ pub struct Replica {
     pub damaged: bool,
     /// The state of the replica's rebuild: `running`, `no_space` or `blocked`.
     pub rebuild: Option<String>,
-    /// Set if the node leads the group, and the group is busy.
+    /// Set if the node leads the group, and the group is busy or has contended keys.
     #[serde(default, deserialize_with = "crate::or_unknown")]
     pub hot: Option<Hot>,
     /// The load that the replica causes.

@@ -116,6 +116,7 @@ impl Worker {
             let _ = self.resolver_calls.send(calls);
         }
         let woken = self.services.take_woken(&self.applier, Parked::is_abandoned, crate::host::clock::instant);
+        self.serving.counts.contended_keys.on_lock_waits(self.services.locks.take_contended());
         self.serving.counts.transactions.set_lock_waiters(self.services.locks.waiting());
         let (mut proposals, mut reads) = (Vec::new(), Vec::new());
         for (group, parked, wake) in woken {

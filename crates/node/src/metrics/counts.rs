@@ -1,9 +1,10 @@
 //! The counters and histograms that the node's threads update on their hot paths. Counters avoid shared cache lines.
 
-use super::{CutCounts, TxnCounts, WatchCounts};
+use super::{ContendedKeys, CutCounts, TxnCounts, WatchCounts};
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{Gauge, Registry};
+use scatter_api::ApiMetrics;
 use scatter_core::applier::ApplyOutput;
 use scatter_core::degradation::Timings;
 use scatter_core::effects::{ApplierTask, Apply, Refused, Reply};
@@ -12,6 +13,7 @@ use scatter_core::message::SnapshotPiece;
 use scatter_core::policy::Outcome as PolicyOutcome;
 use scatter_service::metrics::{Counters, Durations, Sizes};
 use scatter_wire::ReadSource;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -78,6 +80,10 @@ const SNAPSHOT_COUNTS: usize = 4;
 pub struct NodeCounts {
     /// The metrics of transactions.
     pub transactions: TxnCounts,
+    /// The keys for which requests compete.
+    pub contended_keys: ContendedKeys,
+    /// The metrics of the node's own data API, once it serves.
+    pub api: OnceLock<ApiMetrics>,
     /// The metrics of watches.
     pub watches: WatchCounts,
     /// The metrics of cuts and backups.
@@ -117,6 +123,8 @@ impl NodeCounts {
         let duration = |name, help| Durations::new(name, help, &[], &[vec![]]);
         Ok(Self {
             transactions: TxnCounts::new()?,
+            contended_keys: ContendedKeys::default(),
+            api: OnceLock::new(),
             watches: WatchCounts::new()?,
             cuts: CutCounts::new()?,
             decided: plain("scatter_proposals_decided_total", "Commands proposed by this node that were decided.")?,

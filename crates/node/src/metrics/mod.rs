@@ -1,12 +1,14 @@
 //! The node's Prometheus metrics. This file defines the metrics that are sampled at scrape time, and the log
 //! histograms.
 
+mod contended_keys;
 mod counts;
 mod cuts;
 mod transactions;
 mod transport;
 mod watches;
 
+pub use contended_keys::{ContendedKey, ContendedKeys};
 pub use counts::{NodeCounts, ServedRead};
 pub use cuts::CutCounts;
 pub use transactions::TxnCounts;

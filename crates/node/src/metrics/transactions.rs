@@ -6,7 +6,7 @@ use scatter_core::txn::TxnOutcome;
 use scatter_service::metrics::Counters;
 
 /// The values of the label `outcome`, in the order of [`TxnCounts::on_outcome`].
-const OUTCOMES: [&str; 14] = [
+const OUTCOMES: [&str; 15] = [
     "prepared",
     "read",
     "decided",
@@ -21,6 +21,7 @@ const OUTCOMES: [&str; 14] = [
     "resolved",
     "settled",
     "session",
+    "condition_failed",
 ];
 
 /// The node's transaction metrics.
@@ -85,6 +86,7 @@ impl TxnCounts {
         self.outcomes.increment(match outcome {
             TxnOutcome::Prepared { .. } => 0,
             TxnOutcome::Read { .. } => 1,
+            TxnOutcome::Decided { verdict } if verdict.failed.is_some() => 14,
             TxnOutcome::Decided { .. } => 2,
             TxnOutcome::Cut { .. } => 3,
             TxnOutcome::Aborted => 4,

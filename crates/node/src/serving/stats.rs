@@ -103,6 +103,11 @@ impl ReplicaStats {
         self.hot_keys.record(Access::Write, count, || Some(key.detached()));
     }
 
+    /// Counts a command for a session. `key` only locates the session, so it is never named as a hot key.
+    pub fn on_session_command(&self, key: &Key) {
+        self.sample(key, self.write_requests.fetch_add(1, Ordering::Relaxed));
+    }
+
     /// Counts the commands of an applied entry.
     pub fn on_applied(&self, entry: &Entry) {
         // The body of a `Commands` entry starts with the number of commands.
@@ -152,5 +157,24 @@ impl ReplicaStats {
     #[must_use]
     pub fn sampler(&self) -> Sampler {
         self.sample.lock().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scatter_core::ring::KeyRange;
+
+    #[test]
+    fn a_session_is_no_hot_key() {
+        let stats = ReplicaStats::default();
+        let [session, user] = ["66b4ff22d895548f", "a/b"].map(|name| Key::new(name.to_owned()).unwrap());
+        stats.hot_keys.set_rate(1000);
+        for _ in 0..1000 {
+            stats.on_session_command(&session);
+            stats.on_write(&user);
+        }
+        let [_, keys] = stats.hot_keys.hottest(&KeyRange::whole()).unwrap();
+        assert_eq!(keys, [(b"a/b".to_vec(), [0, 1000])]);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::names;
 use crate::cluster::admin_plans::range;
+use crate::metrics::ContendedKey;
 use crate::serving::{HotName, PendingOperation, ReplicaView, ServingState};
 use scatter_core::group::{self, Role};
 use scatter_core::node::ReplicaStatus;
@@ -11,18 +12,20 @@ use scatter_status::{
     Configuration, CopyProgress, Hot, HotSpot, Link, Links, Member, Pending, Recovery, Replica, ReplicaLoad,
 };
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 /// The minimum load of a replica that is searched for a hot spot, in thousandths of the node's capacity. Skipping the
 /// other replicas bounds the cost of a status request.
 const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 
-/// Describes the replicas in `statuses`. A hot key is listed only if `shows_key` accepts it.
+/// Describes the replicas in `statuses`. A hot or contended key is listed only if `shows_key` accepts it.
 pub(super) fn describe<'a>(
     serving: &ServingState,
     statuses: impl Iterator<Item = &'a ReplicaStatus>,
     shows_key: impl Fn(&[u8]) -> bool,
 ) -> Vec<Replica> {
     let copies = serving.copies.lock().clone();
+    let contended = serving.counts.contended_keys.by_group(Instant::now());
     let describe = |status: &ReplicaStatus| {
         let group = status.replica.group;
         let (replica, checked) = (serving.group(group), serving.check_history.get(group));
@@ -55,7 +58,7 @@ pub(super) fn describe<'a>(
             quarantined: replica.is_some_and(|replica| replica.is_quarantined),
             damaged: replica.is_some_and(|replica| replica.is_damaged),
             rebuild: status.rebuild.map(|rebuild| rebuild.name().to_owned()),
-            hot: led.and_then(|replica| hot(replica, &shows_key)),
+            hot: led.and_then(|replica| hot(replica, contended.get(&group).into_iter().flatten(), &shows_key)),
             load: ReplicaLoad {
                 load_permille: stats.map(|stats| stats.load_permille.load(Ordering::Relaxed)),
                 hot_spot: led.and_then(hot_spot),
@@ -79,15 +82,34 @@ fn hot_spot(replica: &ReplicaView) -> Option<HotSpot> {
     Some(HotSpot { kind: kind.to_owned(), share_permille: Some(share_permille) })
 }
 
-fn hot(replica: &ReplicaView, shows_key: impl Fn(&[u8]) -> bool) -> Option<Hot> {
-    let [partitions, mut keys] = replica.stats.hot_keys.hottest(&replica.range)?;
+fn hot<'a>(
+    replica: &ReplicaView,
+    contended: impl Iterator<Item = &'a ContendedKey>,
+    shows_key: impl Fn(&[u8]) -> bool,
+) -> Option<Hot> {
+    let owned = contended.filter(|(key, _)| replica.range.contains(&key.position()));
+    let shown = owned.take(scatter_status::MAX_HOT as usize).filter(|(key, _)| shows_key(key.bytes()));
+    let contended = Vec::from_iter(shown.map(|(key, counts)| {
+        let [false_conditions, lock_waits] = *counts;
+        scatter_status::ContendedKey { name: printable(key.bytes()), false_conditions, lock_waits }
+    }));
+    let hottest = replica.stats.hot_keys.hottest(&replica.range);
+    if hottest.is_none() && contended.is_empty() {
+        return None;
+    }
+    let [partitions, mut keys] = hottest.unwrap_or_default();
     keys.retain(|(key, _)| shows_key(key));
-    let entry = |(name, [read_permille, write_permille]): HotName| {
-        let name = String::from_utf8(name).unwrap_or_else(|error| error.as_bytes().escape_ascii().to_string());
-        scatter_status::HotName { name, read_permille, write_permille }
+    let entry = |(name, [read_permille, write_permille]): HotName| scatter_status::HotName {
+        name: printable(&name),
+        read_permille,
+        write_permille,
     };
     let [partitions, keys] = [partitions, keys].map(|list| list.into_iter().map(entry).collect());
-    Some(Hot { partitions, keys })
+    Some(Hot { partitions, keys, contended })
+}
+
+fn printable(name: &[u8]) -> String {
+    str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned)
 }
 
 fn links(links: &group::Links) -> Links {

@@ -174,7 +174,7 @@ pub struct GroupDetail {
     pub group: Group,
     pub replicas: Vec<Replica>,
     pub problems: Vec<Problem>,
-    /// Set if the group is busy. It lists only the keys that the user may read.
+    /// Set if the group is busy or has contended keys. It lists only the keys that the user may read.
     pub hot: Option<Hot>,
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The response of `GET /v1/teams`.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Teams {
     /// The fullest and then the busiest teams come first.
     pub teams: Vec<Team>,
@@ -13,7 +13,7 @@ pub struct Teams {
 }
 
 /// The usage, quota, requests and refusals of one team.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Team {
     pub team: String,
     /// The use of the tighter limit in thousandths, or `None` if the usage or all limits are unknown.
@@ -27,6 +27,11 @@ pub struct Team {
     pub requests: u64,
     /// The refused requests, by reason.
     pub refusals: BTreeMap<String, u64>,
+    /// The current rate of requests, or `None` if it is not known yet.
+    pub requests_per_second: Option<f64>,
+    /// The current rates of refusals that are not zero, by reason.
+    #[serde(default)]
+    pub refusals_per_second: BTreeMap<String, f64>,
 }
 
 /// The response of `GET /v1/partitions`.
