@@ -51,6 +51,8 @@ class Cluster:
     events: list[tuple[str, dict]] = field(default_factory=list)
     seeds: list[tuple[str, str]] = field(default_factory=list)
     teams: list[dict] = field(default_factory=list)
+    samples: list[dict[str, float | None]] = field(default_factory=list)
+    restore_point: dict[str, int] | None = None
 
     def __post_init__(self):
         self.rng = random.Random(self.size)
@@ -125,6 +127,7 @@ class Cluster:
             "/v1/health": self.health,
             "/v1/operations": self.operations,
             "/v1/teams": lambda: {"teams": self.teams, "omitted": 0},
+            "/v1/traffic": lambda: {"samples": self.samples},
         }
         return known[path]() if path in known else None
 
@@ -256,7 +259,7 @@ class Cluster:
         nodes = [
             {"id": id, "disk_full": node.is_full, **fields} for id, node in self.nodes.items() if self.is_reachable(id)
         ]
-        return {"nodes": nodes}
+        return {"nodes": nodes, "at_ms": now_ms(), "last_restore_point": self.restore_point}
 
     def operations(self) -> dict:
         began, operations = now_ms(), []

@@ -9,7 +9,7 @@ from selenium.webdriver.common.keys import Keys
 from conftest import SCREENSHOTS, eventually
 from page_server import page as document
 
-MAX_BYTES = 100 * 1024
+MAX_BYTES = 108 * 1024
 # The limits allow for a busy host. docs/internals/performance.md has measurements from an idle host.
 MAX_MS = {"first render": 3000, "refresh": 250}
 

@@ -73,7 +73,12 @@ def test_the_last_backup_is_shown(page: Page, real: RealCluster, tmp_path: Path)
     eventually(lambda: subprocess.run(record, check=False).returncode == 0, "a restore point is recorded", 90)
     eventually(lambda: page.find("#refresh").click() or "point" in page.text("#backup"), "the restore point is shown")
     page.expect("#backup", "Last restore point 2 h ago (overdue)", "40 keys")
+    page.expect("#problems", "The restore point is overdue")
     page.screenshot("backup")
+    # Later tests share the cluster, and expect it to be healthy.
+    subprocess.run(["curl", "-fsS", "-XDELETE", f"{real.gateway}/v1/last-restore-point"], check=True)
+    eventually(lambda: page.find("#refresh").click() or "overdue" not in page.text("#summary"), "the warning is gone")
+    eventually(lambda: page.find("#refresh").click() or "peak" in page.text("#plots"), "the requests are plotted")
 
 
 def test_a_key_is_found(page, real):

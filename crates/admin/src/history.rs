@@ -197,9 +197,11 @@ impl History {
             Some("done") => ("done", None),
             Some(why) => ("refused", Some(why)),
         };
+        // The history mixes the decisions of all nodes.
+        let text = decision.text.replace("this node", &format!("node {node}"));
         let reason = match failed {
-            None => decision.text.clone(),
-            Some(why) => format!("{}; failed: {why}", decision.text),
+            None => text,
+            Some(why) => format!("{text}; failed: {why}"),
         };
         let at = if kind == "nothing" { 0 } else { decision.at_ms };
         let what = if kind == "nothing" { decision.reason.clone() } else { decision.action.clone() };
@@ -321,6 +323,13 @@ mod tests {
             "text": "a member is draining", "outcome": outcome, "detail": { "remove": ["7"] },
         });
         serde_json::from_value(decision).expect("a decision")
+    }
+
+    #[test]
+    fn a_reason_names_the_node_that_has_decided() {
+        let (mut history, text) = (History::default(), "this node is 184 % busy".to_owned());
+        history.record_decisions(NodeId(3), vec![Decision { text, ..decision(1, 10, "transfer_leader", None) }]);
+        assert_eq!(history.entries()[0].reason.as_deref(), Some("node 0000000000000003 is 184 % busy"));
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod shortfalls;
 mod state;
 mod status_poll;
 mod teams;
+mod traffic;
 
 pub use cluster_view::ClusterView;
 pub use cluster_view::json::{NODE_STATES, PROBLEM_KINDS};

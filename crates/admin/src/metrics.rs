@@ -61,6 +61,7 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
         tokio::select! {
             () = poll => {}
             () = crate::quota_poll::run(Arc::clone(&admin)) => {}
+            () = crate::traffic::run(Arc::clone(&admin)) => {}
             () = admin.shutdown.requested() => {}
         }
     });

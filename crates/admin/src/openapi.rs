@@ -66,10 +66,11 @@ pub(crate) fn paths() -> Value {
         "/v1/health": health,
         "/v1/teams": query("The usage, quota, requests and refusals of each team.", json!([]), &[]),
         "/v1/partitions": query("The largest and the fastest-growing partitions.", json!([]), &["503"]),
+        "/v1/traffic": query("The rate, errors and p99 latency of the last hour's requests.", json!([]), &[]),
         "/v1/lookup": query("The position and owner of a key.", json!([key]), &[]),
         "/v1/keys": scatter_api::scan_path(),
         "/v1/watch": scatter_api::watch_path(),
-        "/v1/groups/{id}": query("One group with its replicas and its hottest keys.", json!([id]), &["404"]),
+        "/v1/groups/{id}": query("One group with its replicas, hot keys and contended keys.", json!([id]), &["404"]),
         "/v1/groups/{id}/check": operation("Starts a comparison of the group's replicas.", json!({
             "type": "object", "additionalProperties": false,
         })),

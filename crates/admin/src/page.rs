@@ -21,6 +21,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
         "problems.js",
         "ring.js",
         "load.js",
+        "traffic.js",
         "teams.js",
         "tables.js",
         "timeline.js",

@@ -5,7 +5,7 @@ use crate::operations::{membership, node, recover, replica_check, reshape};
 use crate::request::{group_id, parameters};
 use crate::response::{json_response, malformed, unknown_group};
 use crate::state::Admin;
-use crate::{events, health, page, teams};
+use crate::{events, health, page, teams, traffic};
 use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
 use axum::response::Response;
@@ -29,6 +29,7 @@ pub fn routes(admin: Arc<Admin>) -> Routes {
         .route("/v1/health", Permission::Status, get(health))
         .route("/v1/teams", Permission::Status, get(teams::teams))
         .route("/v1/partitions", Permission::Status, get(teams::partitions))
+        .route("/v1/traffic", Permission::Status, get(traffic::traffic))
         .route("/v1/lookup", Permission::Status, get(lookup))
         // These two routes are `Public` because their handlers check that the user may read the requested keys.
         .route("/v1/keys", Permission::Public, get(keys))
@@ -117,7 +118,9 @@ async fn group(
     let group = group_id(&id)?;
     let mut detail = admin.view().await.group_detail(group).ok_or_else(|| unknown_group(group))?;
     if let Some(hot) = &mut detail.hot {
-        hot.keys.retain(|key| caller.may(Permission::Read(key.name.as_bytes())));
+        let may_read = |name: &str| caller.may(Permission::Read(name.as_bytes()));
+        hot.keys.retain(|key| may_read(&key.name));
+        hot.contended.retain(|key| may_read(&key.name));
     }
     Ok(json_response(&detail))
 }

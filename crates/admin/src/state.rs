@@ -8,6 +8,7 @@ use crate::quota_poll::Meters;
 use crate::reports::Collected;
 use crate::settings::AdminProgramSettings;
 use crate::status_poll::{Statuses, to_cluster_problem};
+use crate::traffic::Rates;
 use futures::StreamExt as _;
 use scatter_api::{ApiSettings, Scans, Watches};
 use scatter_backend::ClientBackend;
@@ -61,6 +62,7 @@ pub struct Admin {
     /// The cached reports of all servers.
     pub(crate) reports: Mutex<Option<Collected>>,
     meters: std::sync::Mutex<Meters>,
+    rates: std::sync::Mutex<Rates>,
     statuses: Mutex<Statuses>,
     pub(crate) operation_timeout: Duration,
     history: std::sync::Mutex<History>,
@@ -123,6 +125,7 @@ impl Admin {
             guard,
             reports: Mutex::default(),
             meters: std::sync::Mutex::default(),
+            rates: std::sync::Mutex::default(),
             statuses: Mutex::default(),
             policies_polled_at: Mutex::default(),
             last: Mutex::default(),
@@ -137,6 +140,11 @@ impl Admin {
     /// Locks the meters of the quotas.
     pub(crate) fn meters(&self) -> MutexGuard<'_, Meters> {
         self.meters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the rates of requests.
+    pub(crate) fn rates(&self) -> MutexGuard<'_, Rates> {
+        self.rates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the event feed.

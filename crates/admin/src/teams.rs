@@ -58,6 +58,7 @@ pub(crate) async fn teams(State(admin): State<Arc<Admin>>, RawQuery(query): RawQ
     let mut teams = join(meters, &reports);
     let omitted = teams.len().saturating_sub(MAX_LISTED);
     teams.truncate(MAX_LISTED);
+    admin.rates().add_to(&mut teams);
     Ok(json_response(&Teams { teams, omitted }))
 }
 

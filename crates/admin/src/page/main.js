@@ -98,10 +98,10 @@ async function refresh() {
   if (!document.hidden && model.nodes.some((node) => node.load)) refreshSoon(loadIntervalMs());
   return undefined;
 }
-// Fetches disk space, clock offsets and teams. This runs rarely because the server queries every node.
+// Fetches disk space, clock offsets, teams and traffic. This runs rarely because the server queries every node.
 async function refreshHealth() {
   healthAt = performance.now();
-  const [health] = await Promise.all([api("/v1/health").catch(() => null), refreshTeams()]);
+  const [health] = await Promise.all([api("/v1/health").catch(() => null), refreshTeams(), refreshTraffic()]);
   // On failure, a full refresh detects whether the admin server is unreachable.
   if (!health) return refreshSoon(PAUSE_MS);
   model.health = new Map(health.nodes.map((node) => [node.id, node]));

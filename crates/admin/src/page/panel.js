@@ -139,14 +139,22 @@ function problemsOf(problems) {
   );
   return items.length ? [make("ul", { class: "alerts" }, items)] : [];
 }
-// Lists the shares of a busy group's sampled requests. The server omits the keys that the user may not read.
-/** @type {(title: string, rows?: {name: string, read_permille: number, write_permille: number}[]) => Element[]} */
-function hottest(title, rows = []) {
-  const shares = (tag, ...texts) => texts.map((text) => make(tag, { class: "number" }, text));
-  const head = make("tr", null, make("th", null, "Name"), shares("th", "Reads", "Writes"));
-  const body = rows.map(({ name, read_permille: reads, write_permille: writes }) =>
-    make("tr", null, make("td", null, code(name)), shares("td", permille(reads), permille(writes))),
-  );
+// Each column is [title, field, format].
+const SHARES = [
+    ["Reads", "read_permille", permille],
+    ["Writes", "write_permille", permille],
+  ],
+  CONFLICTS = [
+    ["False conditions", "false_conditions", count],
+    ["Lock waits", "lock_waits", count],
+  ];
+// Lists a group's hot or contended names. The server omits the keys that the user may not read.
+/** @type {(title: string, columns: typeof SHARES, rows?: {name: string}[]) => Element[]} */
+function ranking(title, columns, rows = []) {
+  const cells = (tag, text) => columns.map((column) => make(tag, { class: "number" }, text(...column)));
+  const head = make("tr", null, make("th", null, "Name"), cells("th", String));
+  const values = (row) => cells("td", (_, field, format) => format(row[field]));
+  const body = rows.map((row) => make("tr", null, make("td", null, code(row.name)), values(row)));
   const table = make("table", null, make("thead", null, head), make("tbody", null, body));
   return rows.length ? [section(title, table)] : [];
 }
@@ -185,8 +193,9 @@ function groupFacts(group) {
       ),
       fact("Versions", "configuration " + group.epoch.configuration + ", range " + group.epoch.range),
     ),
-    ...hottest("Hottest partitions", detail?.hot?.partitions),
-    ...hottest("Hottest keys", detail?.hot?.keys),
+    ...ranking("Hottest partitions", SHARES, detail?.hot?.partitions),
+    ...ranking("Hottest keys", SHARES, detail?.hot?.keys),
+    ...ranking("Contended keys, last minute", CONFLICTS, detail?.hot?.contended),
     section(
       "Members",
       make(

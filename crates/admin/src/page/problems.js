@@ -49,6 +49,12 @@ const FINDINGS = {
     impact: "A group rejects writes if most of its members are full. Reads and deletes still work.",
     action: () => spaceAdvice("Free disk space, or drain the node to move its replicas."),
   },
+  team_full: {
+    level: "warn",
+    title: (all) => plural(all.length, "team is", "teams are") + " full",
+    impact: "Writes that add data get 507. Reads and deletes still work.",
+    action: () => ["Delete keys, or raise the quota in the auth file. See ", code("scatterctl usage --all"), "."],
+  },
   dead: {
     level: "warn",
     title: (all) => plural(all.length, "node is", "nodes are") + " dead",
@@ -106,6 +112,12 @@ const FINDINGS = {
     title: (all) => plural(all.length, "member is", "members are") + " lagging",
     impact: "None, but the member must catch up before it can take over.",
     action: () => ["If the lag does not shrink, check the member's disk and network."],
+  },
+  restore_point: {
+    level: "warn",
+    title: () => "The restore point is overdue",
+    impact: "A restore would lose all writes since the last restore point.",
+    action: () => ["Restart ", code("scatterctl backup follow"), ", or end it with ", code("backup unfollow"), "."],
   },
   waiting: {
     level: "note",
@@ -204,6 +216,11 @@ function findings() {
     if (health.problem) add("waiting", { node: id, text: health.problem });
   }
   for (const { id, degraded } of model.nodes) if (degraded) add("degraded", { node: id, text: degradedText(degraded) });
+  for (const team of model.teams) if (team.used_permille >= 1000) add("team_full", { team: team.team });
+  if (isOverdue(model.backups)) {
+    const point = model.backups.last_restore_point;
+    add("restore_point", { text: "the last one is from " + timeText(point.time_ms), since_ms: point.due_ms });
+  }
   const order = Object.keys(FINDINGS),
     place = (kind) => (order.indexOf(kind) + order.length) % order.length;
   return [...found]
@@ -242,6 +259,11 @@ function locationOf(finding) {
     if (tried.length > 8) tried.splice(6, Infinity, make("li", null, "and " + plural(tried.length - 6, "other")));
     return tried.length ? make("ul", null, tried) : "No known node or seed replied.";
   }
+  if (kind === "team_full")
+    return listed(
+      problems.map(({ team }) => code(team)),
+      8,
+    );
   if (kind === "degraded")
     return listed(
       problems.map(({ node, text }) => [nodeLink(node), ": ", text]),
@@ -292,6 +314,9 @@ function headline(all, isGone) {
   const full = all.find((one) => one.kind === "disk_full");
   if (full && model.groups.some((group) => lacksSpace(group, full.nodes)))
     return ["down", "Writes are rejected: disks are full"];
+  const teams = all.find((one) => one.kind === "team_full")?.problems.map(({ team }) => team);
+  if (teams)
+    return ["warn", `All keys are available, but ${listed(teams, 2).join("")} ${teams[1] ? "are" : "is"} full`];
   return full || has("warn") ? ["warn", "All keys are available, with warnings"] : ["ok", "The cluster is healthy"];
 }
 
@@ -304,14 +329,17 @@ function linkFor({ kind, groups, nodes }) {
   return hole ? "#arc/" + hole.from + "-" + hole.until : null;
 }
 
+/** @type {(report?: {at_ms: number, last_restore_point?: {due_ms: number | null} | null}) => boolean} */
+const isOverdue = (report) => report?.at_ms > (report?.last_restore_point?.due_ms ?? Infinity);
 // The report is undefined until a node has replied. Restore points are more frequent than reports, so their age is
 // that at the time of the report.
-function backupText({ last_backup: backup, last_restore_point: point, at_ms } = {}) {
+function backupText(report = {}) {
+  const { last_backup: backup, last_restore_point: point, at_ms } = report;
   const text = backup
     ? `Last backup ${span(now() - backup.time_ms)} ago · ${plural(backup.keys, "key")} · ${bytes(backup.bytes)}`
     : "No backup recorded";
   if (!point) return backup === undefined ? "" : text;
-  return `Last restore point ${span(at_ms - point.time_ms)} ago${at_ms > point.due_ms ? " (overdue)" : ""} · ${text}`;
+  return `Last restore point ${span(at_ms - point.time_ms)} ago${isOverdue(report) ? " (overdue)" : ""} · ${text}`;
 }
 
 function showProblems(isGone) {

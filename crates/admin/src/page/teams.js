@@ -7,8 +7,8 @@
  * @property {number | null} bytes
  * @property {{keys: number | null, bytes: number | null}} limit
  * @property {string | null} error
- * @property {number} requests
- * @property {Record<string, number>} refusals
+ * @property {number | null} requests_per_second
+ * @property {Record<string, number>} refusals_per_second
  */
 const NEAR_QUOTA_PERMILLE = 800;
 /** @type {Record<string, string>} */
@@ -24,9 +24,9 @@ function teamState({ used_permille: used, limit, error }) {
 /** @type {(used: number | null, limit: number | null, format: (value: number) => string) => string} */
 const usageText = (used, limit, format) => (used === null ? "–" : format(used)) + (limit ? ` of ${format(limit)}` : "");
 /** @type {(team: Team) => string} */
-const refusalsText = ({ refusals }) =>
+const refusalsText = ({ refusals_per_second: refusals }) =>
   Object.entries(refusals)
-    .map(([reason, number]) => `${count(number)} ${REFUSALS[reason] || reason}`)
+    .map(([reason, number]) => `${rateText(number)} ${REFUSALS[reason] || reason}`)
     .join(", ") || "0";
 
 /** @type {[string, (team: Team) => string | number, (team: Team) => unknown, boolean?][]} */
@@ -41,8 +41,18 @@ const TEAM_COLUMNS = [
   ],
   ["Bytes", (team) => -(team.bytes ?? -1), (team) => usageText(team.bytes, team.limit.bytes, bytes), true],
   ["Keys", (team) => -(team.keys ?? -1), (team) => usageText(team.keys, team.limit.keys, count), true],
-  ["Requests", (team) => -team.requests, (team) => count(team.requests), true],
-  ["Refused", (team) => -Object.values(team.refusals).reduce((sum, one) => sum + one, 0), refusalsText, true],
+  [
+    "Requests/s",
+    (team) => -(team.requests_per_second ?? -1),
+    (team) => (team.requests_per_second === null ? "–" : rateText(team.requests_per_second)),
+    true,
+  ],
+  [
+    "Refused/s",
+    (team) => -Object.values(team.refusals_per_second).reduce((sum, one) => sum + one, 0),
+    refusalsText,
+    true,
+  ],
 ];
 const TEAM_TABLE = {
   all: () => model.teams,

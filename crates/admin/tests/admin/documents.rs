@@ -21,7 +21,7 @@ async fn page_is_self_contained_with_strict_csp() {
         let page = response.text().await.expect("text");
         assert_eq!(page.matches(&format!("nonce=\"{nonce}\"")).count(), 2);
         assert!(!page.contains("@NONCE@") && !page.contains(".js@") && !page.contains(".css@"), "a part is missing");
-        assert!(page.len() <= 100 * 1024, "the page has {} bytes", page.len());
+        assert!(page.len() <= 108 * 1024, "the page has {} bytes", page.len());
         // `url(#id)` refers to an element within the page.
         let reaching = page.replace("url(#", "");
         for outside in ["src=\"http", "href=\"http", "@import", "url("] {
@@ -46,6 +46,7 @@ async fn openapi_lists_the_served_paths() {
         "/v1/nodes",
         "/v1/health",
         "/v1/teams",
+        "/v1/traffic",
         "/v1/lookup",
         "/v1/watch",
         "/v1/groups/{id}",

@@ -212,7 +212,9 @@ async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem
     let admin = Admin::start().await;
     let hot_spot = json!({ "kind": "key", "share_permille": 950 });
     let name = json!([{ "name": "a/b", "read_permille": 0, "write_permille": 950 }]);
-    let (hot, copy) = (json!({ "partitions": [], "keys": name }), json!({ "copied_bytes": 1, "total_bytes": 2 }));
+    let contended = json!([{ "name": "a/c", "false_conditions": 7, "lock_waits": 2 }]);
+    let hot = json!({ "partitions": [], "keys": name, "contended": contended });
+    let copy = json!({ "copied_bytes": 1, "total_bytes": 2 });
     let replicas = json!([{ "group": GROUP, "load_permille": 410, "hot_spot": hot_spot, "hot": hot, "copy": copy }]);
     admin.cluster.extra_status.lock().insert(NodeId(1), format!(r#","load":{},"replicas":{replicas}"#, saturated()));
     // Node 2 reports no load. The load of node 3 is malformed, but the rest of its status must be
