@@ -20,6 +20,7 @@ use scatter_auth::{Authorized, Caller};
 use scatter_protocol::command::Operation;
 use scatter_protocol::ring::Key;
 use scatter_protocol::txn::{Action, Part, TxnResult};
+use scatter_service::metrics::Counters;
 use scatter_service::{Problem, WriteOutcome};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,11 +55,13 @@ struct Put {
 pub(crate) struct Writes<B> {
     backend: B,
     meters: Meters<B>,
+    false_conditions: Counters,
 }
 
 impl<B: Backend> Writes<B> {
     pub(crate) fn new(backend: B, metrics: &ApiMetrics) -> Self {
-        Self { meters: Meters::new(backend.clone(), metrics.measurements.clone()), backend }
+        let meters = Meters::new(backend.clone(), metrics.measurements.clone());
+        Self { backend, meters, false_conditions: metrics.false_conditions.clone() }
     }
 
     /// See [`Backend::write`].
@@ -138,6 +141,9 @@ impl<B: Backend> Writes<B> {
         };
         let answer = answer.await;
         WriteAudit::end_branches(audits, &answer);
+        if purpose == Purpose::Transaction && answer.as_ref().is_ok_and(|it| it.failed.is_some() && !it.replayed) {
+            self.false_conditions.increment(0);
+        }
         answer
     }
 

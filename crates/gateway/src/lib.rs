@@ -48,16 +48,15 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
         process.shutdown.clone(),
     )
     .with_routes(page::routes(&settings.ui));
-    if guard.auth().file().is_some() || guard.auth().audit().has_file() {
-        let reports = report::keep_reporting(client.clone(), guard.clone(), settings.http.listen.clone());
-        let shutdown = process.shutdown.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                () = reports => {}
-                () = shutdown.requested() => {}
-            }
-        });
-    }
+    let reports =
+        report::keep_reporting(client.clone(), guard.clone(), api_metrics.clone(), settings.http.listen.clone());
+    let shutdown = process.shutdown.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            () = reports => {}
+            () = shutdown.requested() => {}
+        }
+    });
     let api = Arc::new(Api::new(ClientBackend::new(client), &settings.api, &settings.http, api_metrics, site));
     consul.open(api.clone());
     scatter_service::notify::ready();

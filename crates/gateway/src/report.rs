@@ -1,8 +1,9 @@
 //! Leaves the gateway's report with a node, where the admin server finds it. A cluster has no list of its gateways.
 
+use scatter_api::ApiMetrics;
 use scatter_client::{AdminError, Client, Reason};
 use scatter_protocol::types::NodeId;
-use scatter_service::security::host_name;
+use scatter_service::security::{ServerReport, host_name};
 use scatter_service::{Address, SecurityContext};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports to one node for as long as that works, and then to the next.
-pub(crate) async fn keep_reporting(client: Client, guard: SecurityContext, listen: Address) {
+pub(crate) async fn keep_reporting(client: Client, guard: SecurityContext, metrics: ApiMetrics, listen: Address) {
     let name = format!("gateway {listen} on {}", host_name());
     // The process ID spreads the gateways over the nodes.
     let mut turn = std::process::id() as usize;
@@ -25,7 +26,8 @@ pub(crate) async fn keep_reporting(client: Client, guard: SecurityContext, liste
         let nodes = voters(&client);
         let mut pause = RETRY_INTERVAL;
         if let Some(node) = nodes.iter().nth(turn % nodes.len().max(1)) {
-            let report = guard.report(name.clone()).into_line(Client::MAX_REPORT_BYTES);
+            let report = ServerReport { totals: Some(metrics.totals()), ..guard.report(name.clone()) };
+            let report = report.into_line(Client::MAX_REPORT_BYTES);
             match client.leave_report(*node, name.clone(), report, TIMEOUT).await {
                 Ok(()) => pause = INTERVAL,
                 Err(AdminError::Refused { reason: Reason::Forbidden(_) }) => pause = FORBIDDEN_INTERVAL,

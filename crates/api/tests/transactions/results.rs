@@ -85,3 +85,13 @@ async fn add_returns_the_sum_and_its_version() {
     assert_eq!((status, &problem["retryable"], &problem["detail"]), (409, &json!(false), &json!("no sum")));
     assert_eq!(server.metric(r#"scatter_requests_total{operation="add",status="200"}"#), 3);
 }
+
+#[tokio::test]
+async fn a_false_condition_is_counted_with_and_without_else() {
+    let server = Server::new();
+    let exists = |exists: bool| json!([{ "key": "a", "exists": exists }]);
+    assert_eq!(server.txn(json!({ "if": exists(true), "then": [put("a", "1")] })).await.0, 412);
+    assert_eq!(server.txn(json!({ "if": exists(true), "then": [put("a", "1")], "else": [] })).await.0, 200);
+    assert_eq!(server.txn(json!({ "if": exists(false), "then": [put("a", "1")] })).await.0, 200);
+    assert_eq!(server.metric("scatter_txn_false_conditions_total "), 2);
+}

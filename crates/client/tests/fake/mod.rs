@@ -468,6 +468,9 @@ impl Cluster {
                     json: self.complete_status.get().into_iter().fold(json, |json, add| add(json)),
                 })
             }
+            ClientBody::Administer { request: AdminRequest::Reports | AdminRequest::LeaveReport { .. } } => {
+                Some(ReplyBody::Administered { json: String::new() })
+            }
             ClientBody::Administer { request } => {
                 let held = self.neighbour.lock().as_ref().is_some_and(|neighbour| neighbour.pending_polls > 0);
                 if group_of(request) == Some(NEIGHBOUR) && held {

@@ -179,7 +179,8 @@ impl fmt::Display for Reason {
                 write!(f, "{value} bytes exceed the split threshold of {threshold}")
             }
             Self::Hot { by: Measure::Sessions, value, threshold } => {
-                write!(f, "sessions use {value} ‰ of their limit, above the split threshold of {threshold} ‰")
+                let (value, threshold) = (value / 10, threshold / 10);
+                write!(f, "sessions use {value} % of their limit, and the split threshold is {threshold} %")
             }
             Self::Cold { bytes, operations_per_second } => {
                 write!(f, "the group and its successor total {bytes} bytes and {operations_per_second} operations/s")
@@ -189,13 +190,14 @@ impl fmt::Display for Reason {
                     Side::Predecessor => "predecessor",
                     Side::Successor => "successor",
                 };
-                write!(f, "the {side} is at {neighbour_permille} ‰ of the split limit, this group at {own_permille} ‰")
+                let (theirs, own) = (neighbour_permille / 10, own_permille / 10);
+                write!(f, "the {side} is at {theirs} % of the split limit, this group at {own} %")
             }
             Self::Fuller { from, from_replicas, to, to_replicas } => {
                 write!(f, "node {from} hosts {from_replicas} replicas, node {to} only {to_replicas}")
             }
             Self::Busier { from, from_permille, to, to_permille } => {
-                write!(f, "node {from} is {from_permille} ‰ busy, node {to} only {to_permille} ‰")
+                write!(f, "node {from} is {} % busy, node {to} only {} %", from_permille / 10, to_permille / 10)
             }
             Self::TopHeavy { leaders_here, leaders_there } => {
                 write!(f, "this node leads {leaders_here} groups, another voter only {leaders_there}")
@@ -203,19 +205,18 @@ impl fmt::Display for Reason {
             Self::OutsideZone { zone } => write!(f, "zone {zone} is preferred for leaders"),
             Self::NoVoterInZone { zone } => write!(f, "zone {zone} is preferred for leaders, but has no voter"),
             Self::BusierLeader { here_permille, there_permille } => {
-                write!(f, "this node is {here_permille} ‰ busy, another voter only {there_permille} ‰")
+                write!(f, "this node is {} % busy, another voter only {} %", here_permille / 10, there_permille / 10)
             }
             Self::Heavier { from, from_bytes, to, to_bytes } => {
                 write!(f, "node {from} holds {from_bytes} bytes, node {to} only {to_bytes}")
             }
             Self::DiskFilling { from, from_permille, to, to_permille } => {
-                write!(f, "the disk of node {from} is {from_permille} ‰ full, that of node {to} only {to_permille} ‰")
+                let (fuller, emptier) = (from_permille / 10, to_permille / 10);
+                write!(f, "the disk of node {from} is {fuller} % full, that of node {to} only {emptier} %")
             }
             Self::Share { here_permille, there_permille } => {
-                write!(
-                    f,
-                    "this node is {here_permille} ‰ busy, another voter {there_permille} ‰, so they share the group"
-                )
+                let (here, there) = (here_permille / 10, there_permille / 10);
+                write!(f, "this node is {here} % busy, another voter {there} %, so they share the group")
             }
             Self::Indivisible => f.write_str("no boundary divides the operations, because one key takes most of them"),
             Self::Nearer { here, there } => {

@@ -42,6 +42,7 @@ impl Worker {
         if had_long_polls {
             self.wake_long_polls();
         }
+        self.serving.counts.contended_keys.on_applied(&done.entries, |group| self.leads(group));
         for answered in std::mem::take(&mut done.outcomes) {
             self.answer(answered);
         }

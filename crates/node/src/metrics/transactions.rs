@@ -6,7 +6,7 @@ use scatter_core::txn::TxnOutcome;
 use scatter_service::metrics::Counters;
 
 /// The values of the label `outcome`, in the order of [`TxnCounts::on_outcome`].
-const OUTCOMES: [&str; 14] = [
+const OUTCOMES: [&str; 17] = [
     "prepared",
     "read",
     "decided",
@@ -21,6 +21,9 @@ const OUTCOMES: [&str; 14] = [
     "resolved",
     "settled",
     "session",
+    "condition_failed",
+    "ranges_too_large",
+    "anchored",
 ];
 
 /// The node's transaction metrics.
@@ -84,9 +87,10 @@ impl TxnCounts {
     pub fn on_outcome(&self, outcome: &TxnOutcome) {
         self.outcomes.increment(match outcome {
             TxnOutcome::Prepared { .. } => 0,
-            TxnOutcome::Read { .. } => 1,
+            TxnOutcome::Read { .. } | TxnOutcome::Scanned { .. } => 1,
+            TxnOutcome::Decided { verdict } if verdict.failed.is_some() => 14,
             TxnOutcome::Decided { .. } => 2,
-            TxnOutcome::Cut { .. } => 3,
+            TxnOutcome::Cut { .. } | TxnOutcome::Divide { .. } => 3,
             TxnOutcome::Aborted => 4,
             TxnOutcome::IdempotencyMismatch => 5,
             TxnOutcome::Stale { .. } => 6,
@@ -97,6 +101,8 @@ impl TxnCounts {
             TxnOutcome::Resolved { .. } => 11,
             TxnOutcome::Settled { .. } => 12,
             TxnOutcome::Session { .. } => 13,
+            TxnOutcome::RangesTooLarge => 15,
+            TxnOutcome::Anchored { .. } => 16,
         });
     }
 

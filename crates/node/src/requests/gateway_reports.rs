@@ -2,6 +2,7 @@
 
 use super::{NodeService, malformed};
 use crate::driver::events::Waiter;
+use scatter_api::ApiMetrics;
 use scatter_wire::{MAX_REPORT_BYTES, Refusal, ReplyBody};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -50,7 +51,8 @@ impl NodeService {
     pub(super) fn list_reports(&self, waiter: Waiter) {
         let service = self.clone();
         tokio::spawn(async move {
-            let own = service.serving.guard.report(format!("node {}", service.identity.node));
+            let mut own = service.serving.guard.report(format!("node {}", service.identity.node));
+            own.totals = service.serving.counts.api.get().map(ApiMetrics::totals);
             let gateways = service.gateway_reports.lock().lines(Instant::now());
             waiter.answer(ReplyBody::Administered { json: gateways + &own.into_line(MAX_REPORT_BYTES) });
         });

@@ -77,7 +77,11 @@ impl NodeService {
             return waiter.answer(self.txn_reply(&replica, TxnOutcome::Unsupported));
         }
         let bytes = with_creator(&command, &mut waiter).map_or(bytes, |creation| creation.to_bytes());
-        replica.stats.on_write(key);
+        if matches!(command, TxnCommand::Session { .. }) {
+            replica.stats.on_session_command(key);
+        } else {
+            replica.stats.on_write(key);
+        }
         let (group, is_prepare) = (replica.group, command.prepare().is_some());
         let has_ranges = command.part().is_some_and(Part::has_ranges);
         // A `Prepare` must leave time for its `Commit`.

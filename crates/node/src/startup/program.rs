@@ -163,6 +163,7 @@ pub async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Fai
     crate::checks::start(&settings, identity.node, serving.clone(), client.clone())?;
 
     let api_metrics = ApiMetrics::register(&registry)?;
+    serving.counts.api.get_or_init(|| api_metrics.clone());
     let site = site(readiness(serving.clone(), apply, client.clone())).with_routes(status::routes(serving, identity));
     let backend = NodeBackend::new(service, ClientBackend::new(client));
     let api = Arc::new(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));

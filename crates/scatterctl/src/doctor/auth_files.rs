@@ -11,7 +11,7 @@ pub(super) const KIND: &str = "auth_files_differ";
 /// A difference is only a warning for this long after a change. Kubernetes takes two minutes to update a file.
 const GRACE_MS: u64 = 180_000;
 
-/// Returns the auth files of the user's gateways. Those without a file report nothing to the nodes.
+/// Returns the auth files of the user's gateways. Not every gateway reports to the nodes.
 pub(super) async fn of_gateways(connections: &Connections, health: &Health) -> Vec<AuthFile> {
     if health.auth_files.is_empty() {
         return Vec::new();

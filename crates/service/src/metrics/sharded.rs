@@ -176,6 +176,27 @@ impl Durations {
     pub fn observe(&self, index: usize, duration: Duration) {
         self.0.observe(index, u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
+
+    /// Returns the number of observations in each bucket, summed over the series with these indexes.
+    #[must_use]
+    pub fn buckets(&self, series: &[usize]) -> Vec<u64> {
+        let sum = |bucket: usize| series.iter().map(|index| self.0.cell(*index, bucket)).sum::<u64>();
+        (0..=DURATION_BOUNDS.len()).map(sum).collect()
+    }
+
+    /// Estimates a quantile of [`Self::buckets`] as Prometheus does. Returns `None` if they are empty.
+    #[must_use]
+    pub fn quantile(buckets: &[u64], fraction: f64) -> Option<Duration> {
+        let total: f64 = buckets.iter().map(|count| *count as f64).sum();
+        let (mut rank, mut lower) = (total * fraction, 0);
+        for (&count, upper) in buckets.iter().zip(DURATION_BOUNDS) {
+            if count > 0 && rank <= count as f64 {
+                return Some(Duration::from_nanos(lower + ((upper - lower) as f64 * rank / count as f64) as u64));
+            }
+            (rank, lower) = (rank - count as f64, upper);
+        }
+        (total > 0.0).then_some(Duration::from_nanos(lower))
+    }
 }
 
 impl Collector for Durations {

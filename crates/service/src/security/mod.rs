@@ -7,7 +7,7 @@ mod report;
 
 pub use modes::{ModeSetting, UnsetModes};
 pub use problems::SECURITY_PROBLEM_KINDS;
-pub use report::{ServerReport, TeamCounts, host_name};
+pub use report::{RequestTotals, ServerReport, TeamCounts, host_name};
 
 use crate::http::Readiness;
 use crate::{Address, InvalidSetting};

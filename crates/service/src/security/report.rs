@@ -21,6 +21,20 @@ pub struct ServerReport {
     pub audit: AuditLosses,
     /// The counts since the server started, by team.
     pub teams: BTreeMap<String, TeamCounts>,
+    /// The totals of the data API. `None` for the admin server, and for release 0.5.0.
+    pub totals: Option<RequestTotals>,
+}
+
+/// The requests of the data API since the server started.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequestTotals {
+    /// The answered requests.
+    pub requests: u64,
+    /// The requests that got a server error.
+    pub errors: u64,
+    /// The reads and writes in each of the [buckets](crate::metrics::Durations::buckets) of their latency.
+    pub latencies: Vec<u64>,
 }
 
 /// The HTTP requests of one team.
@@ -47,7 +61,7 @@ impl SecurityContext {
         let at_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
         let (auth_file, since) = self.auth().file().unzip();
         let auth_file_age_ms = since.map_or(0, |seconds| at_ms.saturating_sub(seconds.saturating_mul(1000)));
-        ServerReport { server, at_ms, auth_file, auth_file_age_ms, audit: self.audit_losses(), teams }
+        ServerReport { server, at_ms, auth_file, auth_file_age_ms, audit: self.audit_losses(), teams, totals: None }
     }
 
     /// Returns the losses of the audit log. Without a file, they include the records that the program's log dropped.

@@ -67,7 +67,7 @@ fn cases(method: &str, path: &str) -> &'static [Case] {
         ("GET", "/v1/groups/{id}/digests") | ("POST", "/v1/groups/{id}/check") => &[(403, "", "")],
         // These routes show range boundaries or all keys.
         ("GET", "/v1/status" | "/v1/ring" | "/v1/nodes" | "/v1/health" | "/v1/lookup")
-        | ("GET", "/v1/teams" | "/v1/partitions")
+        | ("GET", "/v1/teams" | "/v1/partitions" | "/v1/traffic")
         | ("GET", "/v1/groups/{id}" | "/v1/operations" | "/v1/events" | "/v1/boots")
         | ("POST", "/v1/groups/{id}/split" | "/v1/groups/{id}/merge" | "/v1/groups/{id}/repartition")
         | ("POST", "/v1/recover" | "/v1/cuts" | "/v1/marks" | "/v1/continuity")
@@ -165,6 +165,17 @@ fn status_names_only_the_hot_keys_that_the_user_may_read() {
     });
     let hot = &status["replicas"][0]["hot"];
     assert!(hot["keys"][0]["name"] == "open/1" && !status.to_string().contains("canary"), "{hot}");
+
+    wait::until_true("a key is contended", || {
+        for key in keys.iter().rev() {
+            let body =
+                format!(r#"{{"if":[{{"key":"{key}","exists":false}}],"then":[{{"op":"delete","key":"{key}"}}]}}"#);
+            connection.call(Request::new("POST", "/v1/txn").with_body(body.as_bytes())).expect("a reply");
+        }
+        status = send(&watcher, node, "GET", "/v1/status").json();
+        status["replicas"][0]["hot"]["contended"][0]["name"] == "open/1"
+    });
+    assert!(!status.to_string().contains("canary"), "{status}");
 }
 
 #[test]

@@ -85,10 +85,13 @@ fn hot_keys_are_shown_only_to_those_who_may_read_them() {
     let path = format!("/v1/groups/{}", ring["groups"][0]["id"].as_str().expect("a group"));
     wait::until_true("the key is hot", || {
         run(&mut cluster, 0, "scatterctl bench -c 16 -d 1s -k 1 -r 90 --prefix shop/secret");
+        run(&mut cluster, 0, "scatterctl put shop/secret-claim me --if-version 1 || true");
         let [all, some] = [&security.operator(), &viewer].map(|user| send(user, admin, "GET", &path).text());
         assert!(!some.contains("secret"), "{some}");
         assert!(!send(&viewer, admin, "GET", "/v1/nodes").text().contains("secret"));
-        all.contains("shop/secret") && some.contains("\"name\":\"shop\"")
+        all.contains("shop/secret-claim")
+            && all.matches("shop/secret").count() > 1
+            && some.contains("\"name\":\"shop\"")
     });
     for path in [&path, "/v1/teams", "/v1/partitions"] {
         assert_eq!(send(&stranger, admin, "GET", path).status, 403, "{path}");
