@@ -3,7 +3,8 @@
 use super::Applier;
 use crate::command::CommandOutcome;
 use crate::cut::{
-    BackupRecord, CutAction, CutCursor, CutId, CutOutcome, CutView, MAX_CUTS, MissingView, RestorePointRecord,
+    BackupRecord, CutAction, CutCursor, CutId, CutOutcome, CutScope, CutView, MAX_ACCOUNT_CUTS, MAX_CUTS,
+    MAX_RANGE_CUTS, MissingView, RestorePointRecord,
 };
 use crate::entry::Entry;
 use crate::group::{GroupState, StateMachine, TabletMap};
@@ -11,12 +12,13 @@ use crate::paxos::leader::SLEW;
 use crate::planted::{self, Bug, OrBug};
 use crate::store::Store;
 use crate::time::{Instant, LogTime, Wall};
-use crate::types::GroupId;
+use crate::txn::{Decision, TxnId};
+use crate::types::{GroupId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of freed cuts that a node remembers, so that a lagging replica does not pin them again.
+/// The number of freed cuts of each kind that a node remembers, so that a lagging replica does not pin them again.
 const MAX_FREED: usize = 64;
 
 /// The TTL of a cut, measured by the node's clock and by log time. The cut expires when either has run out.
@@ -48,23 +50,55 @@ impl Lifetime {
     }
 }
 
+/// The name of a cut on a node. Clients choose IDs, so each user has its own space of them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    /// The user of a range cut, or `None` for a cut of the whole ring.
+    user: Option<u64>,
+    id: CutId,
+}
+
+impl Name {
+    fn new(scope: Option<&CutScope>, id: CutId) -> Self {
+        Self { user: scope.map(|scope| scope.user), id }
+    }
+
+    fn has_request_of(self, other: Self) -> bool {
+        (self.user, self.id.request) == (other.user, other.id.request)
+    }
+
+    fn covers(self, other: Self) -> bool {
+        self.user == other.user && self.id.covers(other.id)
+    }
+}
+
 struct OpenCut<V> {
+    scope: Option<CutScope>,
+    /// The slot of a `PinAlone`. A repeated one sees other data, so a page must name this slot.
+    only_slot: Option<Slot>,
     views: BTreeMap<GroupId, Arc<CutView<V>>>,
     /// The groups that have skipped no entry since their `Pin`, and so cannot have missed the cut's `Free`.
     unbroken_logs: BTreeSet<GroupId>,
     lifetime: Lifetime,
 }
 
+impl<V> OpenCut<V> {
+    fn has_range_of(&self, scope: Option<&CutScope>) -> bool {
+        self.scope.as_ref().map(|it| &it.scan) == scope.map(|it| &it.scan)
+    }
+}
+
 pub(super) struct Cuts<V> {
-    open: BTreeMap<CutId, OpenCut<V>>,
-    freed: VecDeque<CutId>,
+    open: BTreeMap<Name, OpenCut<V>>,
+    /// The freed cuts of the whole ring, and the freed range cuts.
+    freed: [VecDeque<Name>; 2],
     backup: Option<BackupRecord>,
     restore_point: Option<RestorePointRecord>,
 }
 
 impl<V> Cuts<V> {
     pub(super) const fn new() -> Self {
-        Self { open: BTreeMap::new(), freed: VecDeque::new(), backup: None, restore_point: None }
+        Self { open: BTreeMap::new(), freed: [VecDeque::new(), VecDeque::new()], backup: None, restore_point: None }
     }
 
     /// Carries out the local effects of `entry`, which `machine` has just applied. If this node cannot keep the cut,
@@ -80,35 +114,35 @@ impl<V> Cuts<V> {
             views.filter_map(Arc::get_mut).for_each(|view| view.tablets = machine.readable_tablets());
         }
         let action = entry.cut_command()?.action;
-        let is_done = matches!(outcomes, [CommandOutcome::Cut(it)] if matches!(**it, CutOutcome::Done { .. }));
-        match action {
-            CutAction::Free { id } => self.free(id),
-            _ if !is_done => {}
+        let done_at = match outcomes {
+            [CommandOutcome::Cut(outcome)] if let CutOutcome::Done { mark } = &**outcome => Some(mark.slot),
+            _ => None,
+        };
+        let scope = action.scope();
+        let name = |id: &CutId| Name::new(scope, *id);
+        match action.step() {
+            CutAction::Free { id } => self.free(name(id)),
+            _ if done_at.is_none() => {}
             CutAction::ProbeMark { has_views: false, .. } | CutAction::Mark { ttl_ms: 0, .. } => {}
-            CutAction::Probe { id } | CutAction::ProbeMark { id, .. } => return self.refusal(id),
+            CutAction::Probe { id } | CutAction::ProbeMark { id, .. } => return self.refusal(name(id), scope),
+            // The group has only the anchors of intents in the range.
+            CutAction::Pin { held, .. } if scope.is_some_and(|scope| scope.spans_in(&held.served).is_empty()) => {}
             CutAction::Pin { id, decisions, ttl_ms, .. } | CutAction::Mark { id, decisions, ttl_ms, .. } => {
-                if let Some(refusal) = self.refusal(id) {
-                    return Some(refusal);
-                }
-                self.open.retain(|other, _| other.request != id.request || *other == id);
-                let lifetime = Lifetime { ttl: Duration::from_millis(ttl_ms.into()), ..Lifetime::default() };
-                let empty = OpenCut { views: BTreeMap::new(), unbroken_logs: BTreeSet::new(), lifetime };
-                let cut = self.open.entry(id).or_insert(empty);
-                cut.unbroken_logs.insert(machine.state().group);
-                cut.views.entry(machine.state().group).or_insert_with(|| {
-                    cut.lifetime.note_log_deadline(machine.state(), ttl_ms);
-                    Arc::new(CutView::pin(machine, &decisions, Wall(entry.clock.revision.0)))
-                });
+                return self.pin(machine, entry, (name(id), scope), decisions, *ttl_ms, None);
+            }
+            CutAction::PinAlone { id, ttl_ms } => {
+                let decisions = Vec::from_iter(machine.transactions().commit_records().map(|it| (it.id, it.decision)));
+                return self.pin(machine, entry, (name(id), scope), &decisions, *ttl_ms, done_at);
             }
             CutAction::Renew { id, ttl_ms } => {
-                let cut = self.open.get_mut(&id).or_bug(Bug::RenewalIgnored, || None)?;
-                cut.lifetime.restart(machine.state(), ttl_ms);
+                let cut = self.open.get_mut(&name(id)).or_bug(Bug::RenewalIgnored, || None)?;
+                cut.lifetime.restart(machine.state(), *ttl_ms);
             }
-            CutAction::RecordRestorePoint { age_ms, every_ms } => {
+            &CutAction::RecordRestorePoint { age_ms, every_ms } => {
                 let time_ms = (entry.clock.revision.0 / 1_000).saturating_sub(age_ms);
                 self.restore_point = Some(RestorePointRecord { time_ms, every_ms });
             }
-            CutAction::RecordBackup { age_ms, keys, bytes } => {
+            &CutAction::RecordBackup { age_ms, keys, bytes } => {
                 let time_ms = (entry.clock.revision.0 / 1_000).saturating_sub(age_ms);
                 self.backup = Some(BackupRecord { time_ms, keys, bytes });
             }
@@ -118,8 +152,44 @@ impl<V> Cuts<V> {
             | CutAction::Pause { .. }
             | CutAction::Resume { .. }
             | CutAction::CheckContinuity { .. }
+            | CutAction::InRange { .. }
             | CutAction::Check { .. } => {}
         }
+        None
+    }
+
+    /// Pins a view for `name`. `only_slot` is the slot of a `PinAlone`.
+    fn pin<S: Store<View = V>>(
+        &mut self,
+        machine: &StateMachine<S>,
+        entry: &Entry,
+        (name, scope): (Name, Option<&CutScope>),
+        decisions: &[(TxnId, Decision)],
+        ttl_ms: u32,
+        only_slot: Option<Slot>,
+    ) -> Option<CutOutcome> {
+        if let Some(refusal) = self.refusal(name, scope) {
+            return Some(refusal);
+        }
+        self.open.retain(|other, _| !other.has_request_of(name) || *other == name);
+        let lifetime = Lifetime { ttl: Duration::from_millis(ttl_ms.into()), ..Lifetime::default() };
+        let (views, unbroken_logs) = Default::default();
+        let cut = self.open.entry(name).or_insert(OpenCut {
+            scope: scope.cloned(),
+            only_slot,
+            views,
+            unbroken_logs,
+            lifetime,
+        });
+        if cut.only_slot != only_slot || !cut.has_range_of(scope) {
+            return Some(CutOutcome::Changed);
+        }
+        cut.unbroken_logs.insert(machine.state().group);
+        cut.views.entry(machine.state().group).or_insert_with(|| {
+            cut.lifetime.note_log_deadline(machine.state(), ttl_ms);
+            let range = scope.map(|scope| scope.scan.clone());
+            Arc::new(CutView::pin(machine, range, decisions, Wall(entry.clock.revision.0)))
+        });
         None
     }
 
@@ -132,51 +202,63 @@ impl<V> Cuts<V> {
         });
     }
 
-    fn refusal(&self, id: CutId) -> Option<CutOutcome> {
-        if self.is_over(id) {
+    fn refusal(&self, name: Name, scope: Option<&CutScope>) -> Option<CutOutcome> {
+        if self.is_over(name) {
             return Some(CutOutcome::Changed);
         }
-        let open: Vec<CutId> = self.open.keys().copied().filter(|other| other.request != id.request).collect();
-        (open.len() >= MAX_CUTS).then_some(CutOutcome::TooManyCuts { open })
+        let others = || self.open.iter().filter(|(other, _)| !other.has_request_of(name));
+        let open: Vec<CutId> = others().filter(|(other, _)| other.user == name.user).map(|(it, _)| it.id).collect();
+        let is_full = scope.map_or(open.len() >= MAX_CUTS, |scope| {
+            let ranges = || others().filter_map(|(_, cut)| cut.scope.as_ref());
+            ranges().count() >= MAX_RANGE_CUTS
+                || ranges().filter(|other| other.account == scope.account).count() >= MAX_ACCOUNT_CUTS
+        });
+        is_full.then_some(CutOutcome::TooManyCuts { open })
     }
 
     /// Returns true if an attempt was freed, or replaced by a later one.
-    fn is_over(&self, id: CutId) -> bool {
-        self.freed.iter().chain(self.open.keys().filter(|other| **other != id)).any(|other| other.covers(id))
+    fn is_over(&self, name: Name) -> bool {
+        let open = self.open.keys().filter(|other| **other != name);
+        self.freed.iter().flatten().chain(open).any(|other| other.covers(name))
     }
 
-    fn free(&mut self, id: CutId) {
+    fn free(&mut self, name: Name) {
         let is_freed =
-            |other: CutId| id.covers(other).or_bug(Bug::FreeHitsLaterAttempt, || other.request == id.request);
+            |other: Name| name.covers(other).or_bug(Bug::FreeHitsLaterAttempt, || other.has_request_of(name));
         self.open.retain(|other, _| !is_freed(*other).or_bug(Bug::FreeKeepsViews, || false));
-        if !self.freed.contains(&id) {
-            self.freed.truncate(MAX_FREED - 1);
-            self.freed.push_front(id);
+        let freed = &mut self.freed[usize::from(name.user.is_some())];
+        if !freed.contains(&name) {
+            freed.truncate(MAX_FREED - 1);
+            freed.push_front(name);
         }
     }
 }
 
 impl<S: Store> Applier<S> {
-    /// Returns the view that `cursor` refers to. Any thread may read it, without a read gate.
-    pub fn cut_view(&self, cursor: &CutCursor) -> Result<Arc<CutView<S::View>>, MissingView> {
-        if cursor.is_inquiry() && self.cuts.open.contains_key(&cursor.id) {
+    /// Returns the view that `cursor` refers to. A range cut needs the `scope` with which it was taken. Any thread may
+    /// read the view, without a read gate.
+    pub fn cut_view(&self, scope: Option<&CutScope>, cursor: &CutCursor) -> Result<Arc<CutView<S::View>>, MissingView> {
+        let name = Name::new(scope, cursor.id);
+        let cut = self.cuts.open.get(&name).filter(|cut| cut.has_range_of(scope));
+        if cursor.is_inquiry() && cut.is_some() {
             return Err(MissingView::Pending);
         }
         let state = self.state(cursor.group);
-        let view = self.cuts.open.get(&cursor.id).and_then(|cut| cut.views.get(&cursor.group));
+        let cut = cut.filter(|cut| cut.only_slot.is_none_or(|slot| slot == cursor.slot));
+        let view = cut.and_then(|cut| cut.views.get(&cursor.group));
         let view = view.or_bug(Bug::ViewGoesWithReplica, || view.filter(|_| state.is_some()));
         let view = view.filter(|view| {
             let is_diverged = self.checks.quarantine.overlaps(&view.tablets);
             !is_diverged.or_bug(Bug::CheckWithdrawsAllViews, || !self.diverged_pieces().is_empty())
         });
-        let lags = state.is_some_and(|state| state.applied < cursor.slot) && !self.cuts.is_over(cursor.id);
+        let lags = state.is_some_and(|state| state.applied < cursor.slot) && !self.cuts.is_over(name);
         view.cloned().ok_or(if lags { MissingView::Pending } else { MissingView::Gone })
     }
 
     /// Returns the data of a view that this node keeps, even if a failed check has withdrawn the view.
     #[must_use]
-    pub fn pinned_tablets(&self, id: CutId, group: GroupId) -> Option<&TabletMap> {
-        Some(&self.cuts.open.get(&id)?.views.get(&group)?.tablets)
+    pub fn pinned_tablets(&self, scope: Option<&CutScope>, id: CutId, group: GroupId) -> Option<&TabletMap> {
+        Some(&self.cuts.open.get(&Name::new(scope, id))?.views.get(&group)?.tablets)
     }
 
     /// Drops the cuts that have expired, and returns the next deadline. The I/O layer calls this after it has applied
@@ -202,7 +284,13 @@ impl<S: Store> Applier<S> {
 
     /// Iterates over the cuts for which this node keeps views.
     pub fn open_cuts(&self) -> impl ExactSizeIterator<Item = CutId> {
-        self.cuts.open.keys().copied()
+        self.cuts.open.keys().map(|name| name.id)
+    }
+
+    /// Counts the open range cuts of an account, or with `None`, the open cuts of the whole ring.
+    #[must_use]
+    pub fn count_cuts(&self, account: Option<u64>) -> usize {
+        self.cuts.open.values().filter(|cut| cut.scope.as_ref().map(|scope| scope.account) == account).count()
     }
 
     /// Returns the last backup that was recorded since the previous call.

@@ -5,7 +5,7 @@ use crate::harness::network::{Fate, Rule};
 use crate::harness::{self, Cluster};
 use bytes::Bytes;
 use scatter_core::codec::Encode;
-use scatter_core::cut::{CutAction, CutCommand, CutId, CutOutcome, GroupMark};
+use scatter_core::cut::{CutAction, CutCommand, CutId, CutOutcome, CutScope, GroupMark};
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::entry::DiskSpace;
 use scatter_core::ops::admin::AdminOperation;
@@ -263,6 +263,36 @@ fn abandoned_holds_take_a_tenth_of_the_time() {
     assert_eq!(cluster.execute(CutAction::Probe { id: id(1) }), Err(Refused::Overloaded));
     cluster.run(2_500);
     cluster.execute(CutAction::Probe { id: id(1) }).unwrap();
+}
+
+fn of_account(account: u64, action: CutAction) -> CutAction {
+    action.within(Some(&CutScope { account, user: account, scan: Scan::all() }))
+}
+
+#[test]
+fn reader_uses_up_only_its_own_budget() {
+    let mut cluster = cluster();
+    cluster.execute(of_account(1, CutAction::Hold { id: id(1), hold_ms: 1_000 })).unwrap();
+    cluster.execute(of_account(2, CutAction::Free { id: id(1) })).unwrap();
+    assert!((900..=1_000).contains(&cluster.write_delay()));
+    let probe = || CutAction::Probe { id: id(2) };
+    assert_eq!(cluster.execute(of_account(1, probe())), Err(Refused::Overloaded));
+    cluster.execute(of_account(2, probe())).unwrap();
+    cluster.execute(of_account(2, CutAction::Hold { id: id(2), hold_ms: 1_000 })).unwrap();
+    cluster.write_delay();
+    assert_eq!(cluster.execute(of_account(3, probe())), Err(Refused::Overloaded));
+    cluster.execute(probe()).unwrap();
+}
+
+#[test]
+fn flood_of_one_reader_shuts_out_nobody_else() {
+    let mut cluster = cluster();
+    let free = |request| CutAction::Free { id: id(request) };
+    let flood = Vec::from_iter((0..300).map(|request| cluster.submit(of_account(1, free(request)))));
+    let others = [of_account(2, free(0)), free(0)].map(|action| cluster.submit(action));
+    cluster.run(500);
+    assert!(matches!(cluster.replies[&flood[299]], Reply::Refused(Refused::Overloaded)));
+    assert!(others.iter().all(|request| matches!(cluster.cut_outcomes[request], CutOutcome::Done { .. })));
 }
 
 #[test]

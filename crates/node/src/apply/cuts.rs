@@ -2,13 +2,14 @@
 
 use super::Worker;
 use crate::storage::rocks::RocksView;
-use scatter_core::cut::{CutCursor, CutView, MissingView};
+use scatter_core::cut::{CutCursor, CutScope, CutView, MissingView};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// A request for the view that a cursor refers to.
 pub struct ViewRequest {
+    pub(crate) scope: Option<CutScope>,
     pub(crate) cursor: CutCursor,
     pub(crate) reply: oneshot::Sender<Result<Arc<CutView<RocksView>>, MissingView>>,
 }

@@ -5,7 +5,7 @@ use crate::apply::ViewRequest;
 use crate::driver::events::{Event, Waiter, store_error_reply};
 use scatter_core::admission::Demand;
 use scatter_core::codec::Encode as _;
-use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutOutcome};
+use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutOutcome, CutScope};
 use scatter_core::scan::PageLimits;
 use scatter_core::types::FeatureLevel;
 use scatter_wire::{Epoch, ReadSource, Refusal, ReplyBody};
@@ -20,7 +20,7 @@ impl NodeService {
             return waiter.answer(self.not_owner_of(&command.at));
         };
         // Only a leader reports `Unsupported`, because a follower's feature level may be outdated.
-        if matches!(command.action, CutAction::CheckContinuity { .. })
+        if matches!(command.action, CutAction::CheckContinuity { .. } | CutAction::InRange { .. })
             && replica.level < FeatureLevel::HISTORY
             && self.serving.leads(self.node(), replica.group)
         {
@@ -30,22 +30,22 @@ impl NodeService {
     }
 
     /// Replies with a page of a cut once the request is admitted.
-    pub(super) fn cut_page(&self, cursor: CutCursor, limits: PageLimits, waiter: Waiter) {
+    pub(super) fn cut_page(&self, scope: Option<CutScope>, cursor: CutCursor, limits: PageLimits, waiter: Waiter) {
         if !cursor.is_well_formed() {
             return waiter.answer(malformed("the cursor exceeds the limits of a cut"));
         }
         self.admit(cursor.group, Demand::CUT_PAGE, waiter, move |service, waiter| {
-            service.spawn_cut_page(cursor, limits, waiter)
+            service.spawn_cut_page(scope, cursor, limits, waiter)
         });
     }
 
-    fn spawn_cut_page(&self, cursor: CutCursor, limits: PageLimits, mut waiter: Waiter) {
+    fn spawn_cut_page(&self, scope: Option<CutScope>, cursor: CutCursor, limits: PageLimits, mut waiter: Waiter) {
         let Ok(permit) = self.page_readers.capacity.clone().try_acquire_owned() else {
             return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
         };
         let service = self.clone();
         tokio::spawn(async move {
-            let reply = service.read_cut_page(cursor, limits, &mut waiter).await;
+            let reply = service.read_cut_page(scope, cursor, limits, &mut waiter).await;
             waiter.answer(reply.unwrap_or(ReplyBody::refused(Refusal::Draining)));
             drop(permit);
         });
@@ -53,9 +53,15 @@ impl NodeService {
 
     /// Returns `None` if the node is stopping. The page does not count as load of its group, so that a backup does not
     /// make the policies split or move groups.
-    async fn read_cut_page(&self, cursor: CutCursor, limits: PageLimits, waiter: &mut Waiter) -> Option<ReplyBody> {
+    async fn read_cut_page(
+        &self,
+        scope: Option<CutScope>,
+        cursor: CutCursor,
+        limits: PageLimits,
+        waiter: &mut Waiter,
+    ) -> Option<ReplyBody> {
         let (reply, view) = oneshot::channel();
-        self.inbox.push(Event::CutView(Box::new(ViewRequest { cursor: cursor.clone(), reply })));
+        self.inbox.push(Event::CutView(Box::new(ViewRequest { scope, cursor: cursor.clone(), reply })));
         let view = match view.await.ok()? {
             Ok(view) => view,
             Err(missing) => return Some(ReplyBody::NoView { missing }),

@@ -1,9 +1,10 @@
-//! Takes a cut in three rounds: `Probe`, `Hold` and `Pin`. A mark uses variants of the first and the last.
+//! Takes a cut in three rounds: `Probe`, `Hold` and `Pin`. A mark uses variants of the first and the last. A range cut
+//! in one group first tries a single `PinAlone`.
 
 use super::sweep::mark_of;
 use super::{
-    CutAction, CutCall, CutCommand, CutCursor, CutFailure, CutId, CutOutcome, CutProtocol, GroupMark, MAX_CUT_TTL,
-    MAX_HOLD, Sweep,
+    CutAction, CutCall, CutCommand, CutCursor, CutFailure, CutId, CutOutcome, CutProtocol, CutScope, GroupMark,
+    MAX_CUT_TTL, MAX_HOLD, MAX_RANGE_HOLD, MAX_RANGE_TTL, Sweep,
 };
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
@@ -38,14 +39,14 @@ impl CutKind {
     }
 }
 
-/// A snapshot of the whole ring.
+/// A snapshot of the whole ring, or of a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cut {
     /// The ID.
     pub id: CutId,
-    /// An upper bound on all versions that were assigned before the cut.
+    /// An upper bound on all versions that its groups assigned before the cut.
     pub version: Version,
-    /// The parts, in ring order. They cover the ring without gaps or overlaps.
+    /// The parts, in ring order. They cover the ring or the range without gaps or overlaps.
     pub parts: Vec<CutPart>,
 }
 
@@ -54,7 +55,7 @@ pub struct Cut {
 pub struct CutPart {
     /// The cursor of the part's first page.
     pub cursor: CutCursor,
-    /// The estimated number of keys.
+    /// The estimated number of keys. In a range cut, both estimates include the group's keys outside the range.
     pub keys: u64,
     /// The estimated size of the keys and values.
     pub bytes: u64,
@@ -79,6 +80,9 @@ enum Round {
 pub struct CutCoordinator {
     id: CutId,
     kind: CutKind,
+    scope: Option<CutScope>,
+    /// For a range cut: the sorted range starts that the caller knows of.
+    routes: Vec<Position>,
     hold_ms: u32,
     ttl_ms: u32,
     round: Round,
@@ -104,7 +108,30 @@ impl CutCoordinator {
         let id = CutId { request, attempt: 0 };
         let [hold_ms, ttl_ms] = [hold.min(MAX_HOLD), ttl.min(MAX_CUT_TTL)].map(|span| span.as_millis() as u32);
         let sweep = Sweep::new(kind.probe(id), starts);
-        Self { id, kind, hold_ms, ttl_ms, round: Round::Probe, sweep, calls: Vec::new() }
+        let (routes, calls) = Default::default();
+        Self { id, kind, scope: None, routes, hold_ms, ttl_ms, round: Round::Probe, sweep, calls }
+    }
+
+    /// Like [`Self::new`], for a range cut.
+    pub fn of_range(
+        scope: CutScope,
+        request: u64,
+        hold: Duration,
+        ttl: Duration,
+        starts: impl IntoIterator<Item = Position>,
+    ) -> Self {
+        let mut cut = Self::new(request, hold.min(MAX_RANGE_HOLD), ttl.min(MAX_RANGE_TTL), []);
+        cut.routes.extend(starts);
+        cut.routes.sort();
+        cut.sweep = Sweep::new(CutAction::Probe { id: cut.id }.within(Some(&scope)), cut.routes.clone());
+        if cut.sweep.asked().len() == 1 {
+            // The range probably lies in one group, so a `PinAlone` replaces all rounds of the first attempt.
+            cut.sweep.take_calls();
+            let (at, pin) = (scope.scan.edge(), CutAction::PinAlone { id: cut.id, ttl_ms: cut.ttl_ms });
+            cut.round = Round::Pin { pending: BTreeSet::from([at.clone()]), pinned: Vec::new() };
+            cut.calls.push(call(at, pin.within(Some(&scope))));
+        }
+        Self { scope: Some(scope), ..cut }
     }
 
     /// Returns the ID of the current attempt.
@@ -114,10 +141,11 @@ impl CutCoordinator {
     }
 
     fn awaits(&self, command: &CutCommand) -> bool {
-        match (&self.round, &command.action) {
-            (Round::Pin { pending, .. }, CutAction::Pin { id, .. } | CutAction::Mark { id, .. }) => {
-                *id == self.id && pending.contains(&command.at)
-            }
+        match (&self.round, command.action.step()) {
+            (
+                Round::Pin { pending, .. },
+                CutAction::Pin { id, .. } | CutAction::PinAlone { id, .. } | CutAction::Mark { id, .. },
+            ) => *id == self.id && pending.contains(&command.at),
             _ => self.sweep.awaits(command),
         }
     }
@@ -128,27 +156,33 @@ impl CutCoordinator {
         match &mut self.round {
             Round::Probe => {
                 if let Some(marks) = self.sweep.on_outcome(command, outcome).transpose()? {
-                    let hold = CutAction::Hold { id: self.id, hold_ms: self.hold_ms };
+                    let hold = CutAction::Hold { id: self.id, hold_ms: self.hold_ms }.within(self.scope.as_ref());
                     self.sweep = Sweep::new(hold, marks.into_iter().map(|mark| mark.served.start));
                     self.round = Round::Hold(BTreeMap::new());
                 }
             }
             Round::Hold(unfinished) => {
-                let Some(CutOutcome::Held { committed, writers, .. }) = outcome else {
-                    return Err(CutFailure::Interrupted);
+                let (committed, writers, anchors) = match outcome {
+                    Some(CutOutcome::Held { committed, writers, .. }) => (committed, writers, Vec::new()),
+                    Some(CutOutcome::HeldRange { committed, writers, anchors, .. }) => (committed, writers, anchors),
+                    _ => return Err(CutFailure::Interrupted),
                 };
+                for anchor in anchors {
+                    let route = self.routes.partition_point(|start| *start <= anchor);
+                    self.sweep.include(anchor, route);
+                }
                 unfinished.insert(mark.group, Unfinished { committed, writers });
                 if planted::on(Bug::PinBeforeAllHeld) {
                     let decisions = unfinished.values().flat_map(|group| &group.committed).copied().collect();
                     let pin = CutAction::Pin { id: self.id, held: mark.clone(), decisions, ttl_ms: self.ttl_ms };
-                    self.calls.push(call(mark.served.start.clone(), pin));
+                    self.calls.push(call(mark.served.start.clone(), pin.within(self.scope.as_ref())));
                 }
                 if let Some(marks) = self.sweep.on_outcome(command, Some(CutOutcome::Done { mark })).transpose()? {
                     let unfinished = std::mem::take(unfinished);
                     if planted::on(Bug::PinBeforeAllHeld) {
                         return self
                             .pin(marks.clone(), &unfinished)
-                            .map(|()| Some(assemble(self.id, self.kind, &marks)));
+                            .map(|()| Some(assemble(self.id, self.kind, self.scope.as_ref(), &marks)));
                     }
                     self.pin(marks, &unfinished)?;
                 }
@@ -156,7 +190,7 @@ impl CutCoordinator {
             Round::Pin { pending, pinned } => {
                 pending.remove(&command.at);
                 pinned.push(mark);
-                return Ok(pending.is_empty().then(|| assemble(self.id, self.kind, pinned)));
+                return Ok(pending.is_empty().then(|| assemble(self.id, self.kind, self.scope.as_ref(), pinned)));
             }
         }
         Ok(None)
@@ -166,8 +200,11 @@ impl CutCoordinator {
     fn pin(&mut self, mut marks: Vec<GroupMark>, unfinished: &BTreeMap<GroupId, Unfinished>) -> Result<(), CutFailure> {
         marks.sort_by(|a, b| a.served.start.cmp(&b.served.start));
         let pending: BTreeSet<Position> = marks.iter().map(|mark| mark.served.start.clone()).collect();
-        let are_adjacent = marks.iter().zip(marks.iter().cycle().skip(1)).all(|(a, b)| a.served.end == b.served.start);
-        if !are_adjacent || pending.len() < marks.len() {
+        let is_covered = match &self.scope {
+            Some(scope) => scope.is_covered_by(marks.iter().map(|mark| &mark.served)),
+            None => marks.iter().zip(marks.iter().cycle().skip(1)).all(|(a, b)| a.served.end == b.served.start),
+        };
+        if !is_covered || pending.len() < marks.len() {
             return Err(CutFailure::Interrupted);
         }
         let committed: BTreeMap<TxnId, Decision> =
@@ -183,7 +220,7 @@ impl CutCoordinator {
                 CutKind::Marked => CutAction::Mark { id, held, decisions, ttl_ms, to },
                 CutKind::MarkOnly => CutAction::Mark { id, held, decisions: Vec::new(), ttl_ms: 0, to },
             };
-            self.calls.push(call(at, action));
+            self.calls.push(call(at, action.within(self.scope.as_ref())));
         }
         self.round = Round::Pin { pending, pinned: Vec::new() };
         Ok(())
@@ -193,15 +230,15 @@ impl CutCoordinator {
     fn retry(&mut self, failure: CutFailure) -> Option<CutFailure> {
         let starts = self.sweep.asked().clone();
         if !matches!(self.round, Round::Probe) {
-            let frees = Sweep::new(CutAction::Free { id: self.id }, starts.clone()).take_calls();
-            self.calls.extend(frees.into_iter().map(|call| CutCall { is_awaited: false, ..call }));
+            let free = CutAction::Free { id: self.id }.within(self.scope.as_ref());
+            self.calls.extend(starts.iter().map(|at| CutCall { is_awaited: false, ..call(at.clone(), free.clone()) }));
         }
         if failure != CutFailure::Interrupted || self.id.attempt + 1 == MAX_ATTEMPTS {
             return Some(failure);
         }
         let delay = RETRY_DELAY * (1 << self.id.attempt);
         self.id.attempt += 1;
-        self.sweep = Sweep::new(self.kind.probe(self.id), starts).delayed(delay);
+        self.sweep = Sweep::new(self.kind.probe(self.id).within(self.scope.as_ref()), starts).delayed(delay);
         self.round = Round::Probe;
         None
     }
@@ -234,10 +271,10 @@ fn highest_revision(groups: &[GroupMark]) -> Version {
 }
 
 /// Builds the cut from the outcomes of the `Pin`s. A range that wraps around the end of the ring becomes two parts.
-fn assemble(id: CutId, kind: CutKind, pinned: &[GroupMark]) -> Cut {
+fn assemble(id: CutId, kind: CutKind, scope: Option<&CutScope>, pinned: &[GroupMark]) -> Cut {
     let mut parts = Vec::new();
     for mark in pinned {
-        let spans = mark.served.spans();
+        let spans = scope.map_or_else(|| mark.served.spans(), |scope| scope.spans_in(&mark.served));
         let count = spans.len().or_bug(Bug::CutOmitsWrappedSpan, || 1);
         parts.extend(spans.into_iter().take(count).map(|(from, to)| CutPart {
             cursor: CutCursor { id, group: mark.group, slot: mark.slot, nodes: mark.members.clone(), from, to },

@@ -1,5 +1,6 @@
 //! The commands of the cut protocol, and their outcomes.
 
+use super::scope::{CutScope, IN_RANGE_TAG, RangeStep};
 use crate::check::CheckStep;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::ring::{KeyRange, MAX_POSITION_BYTES, Position};
@@ -10,7 +11,7 @@ use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
 use std::time::Duration;
 
-/// The maximum number of cuts for which a node keeps views.
+/// The maximum number of cuts of the whole ring for which a node keeps views.
 pub const MAX_CUTS: usize = 2;
 
 /// The longest pause of writes that a cut may request.
@@ -197,6 +198,20 @@ pub enum CutAction {
         /// A mark.
         since: Version,
     },
+    /// Pins a range cut without a pause, if the group serves the whole range and the anchors of its intents.
+    PinAlone {
+        /// The cut.
+        id: CutId,
+        /// How long the nodes keep the views.
+        ttl_ms: u32,
+    },
+    /// A `Probe`, `Hold`, `Pin`, `PinAlone`, `Renew` or `Free` of a range cut. It needs wire version 12.
+    InRange {
+        /// The reader and the range.
+        scope: CutScope,
+        /// The action.
+        step: RangeStep,
+    },
 }
 
 codec_enum!(CutAction {
@@ -215,6 +230,8 @@ codec_enum!(CutAction {
     13 => Mark { id, held, decisions, ttl_ms, to },
     14 => RecordRestorePoint { age_ms, every_ms },
     15 => CheckContinuity { since },
+    16 => PinAlone { id, ttl_ms },
+    17 => InRange { scope, step },
 });
 
 /// A logged command of the cut protocol. It has an entry of its own, unless it belongs to a range read.
@@ -239,6 +256,15 @@ impl CutCommand {
         command.first() == Some(&BATCHED_TAG)
     }
 
+    /// Returns the account of an encoded command of a range cut, without decoding the whole command.
+    #[must_use]
+    pub fn account_in(command: &Bytes) -> Option<u64> {
+        let mut rest = Self::is_encoded_in(command).then(|| command.slice(1..))?;
+        Position::decode(&mut rest).ok()?;
+        u8::decode(&mut rest).ok().filter(|tag| *tag == IN_RANGE_TAG)?;
+        u64::decode(&mut rest).ok()
+    }
+
     const fn tag(&self) -> u8 {
         match self.action {
             CutAction::RaiseRevision { .. } | CutAction::Pause { .. } | CutAction::Resume { .. } => BATCHED_TAG,
@@ -258,6 +284,8 @@ impl CutCommand {
                 }
                 CutAction::Renew { ttl_ms, .. } => fits(*ttl_ms, MAX_CUT_TTL),
                 CutAction::RaiseFloor { above } => *above <= MAX_FLOOR,
+                CutAction::InRange { scope, .. } => scope.allows(self.action.step()),
+                CutAction::PinAlone { .. } => false,
                 CutAction::Probe { .. }
                 | CutAction::ProbeMark { .. }
                 | CutAction::Free { .. }
@@ -323,9 +351,9 @@ pub enum CutOutcome {
     },
     /// This attempt cannot succeed, for example because the group has changed since the `Hold`.
     Changed,
-    /// The leader's node already keeps [`MAX_CUTS`] other cuts.
+    /// The leader's node has no room for another cut of this kind.
     TooManyCuts {
-        /// Those cuts.
+        /// The open cuts of the whole ring, or for a range cut, those of its user.
         open: Vec<CutId>,
     },
     /// The group's feature level does not allow cuts yet.
@@ -337,6 +365,17 @@ pub enum CutOutcome {
         /// The anchors outside the read's range of the exclusive intents inside it, or `None` if there are too many.
         anchors: Option<Vec<Position>>,
     },
+    /// The `Hold` of a range cut has succeeded.
+    HeldRange {
+        /// The group's state.
+        mark: GroupMark,
+        /// The group's commit records of transactions that have prepared a key of the range.
+        committed: Vec<(TxnId, Decision)>,
+        /// The transactions that have exclusive intents in the group's part of the range.
+        writers: Vec<TxnId>,
+        /// The anchors of those intents that lie outside both the range and the group.
+        anchors: Vec<Position>,
+    },
 }
 
 // The tags do not overlap with those of `Outcome` and `TxnOutcome`.
@@ -347,6 +386,7 @@ codec_enum!(CutOutcome {
     67 => TooManyCuts { open },
     68 => Unsupported,
     69 => Paused { mark, anchors },
+    70 => HeldRange { mark, committed, writers, anchors },
 });
 
 impl CutOutcome {

@@ -1,16 +1,17 @@
 //! Computes the outcomes of cut commands. They change no replicated state except the revision and its gaps.
 
 use crate::command::{CommandOutcome, Outcome};
-use crate::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS, MAX_FLOOR};
+use crate::cut::{CutAction, CutCommand, CutOutcome, CutScope, GroupMark, MAX_CUT_TRANSACTIONS, MAX_FLOOR};
 use crate::group::apply::ApplyContext;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
 use crate::scan::Scan;
 use crate::store::Store;
+use crate::txn::TxnId;
 use crate::watch::is_before;
 use std::collections::BTreeSet;
 
-/// The maximum size of the anchors in the outcome of a `Pause`.
+/// The maximum size of the anchors in the outcome of a `Pause` or a `Hold`.
 const MAX_ANCHOR_BYTES: usize = 256 << 10;
 
 impl<S: Store> ApplyContext<'_, S> {
@@ -18,8 +19,12 @@ impl<S: Store> ApplyContext<'_, S> {
         if !self.state.knows_cut_action(&command.action) {
             return Outcome::Malformed.into();
         }
-        let outcome = match (&command.action, self.mark(&command.at)) {
-            (CutAction::Hold { .. }, Some(mark)) => self.held(mark),
+        let scope = command.action.scope();
+        let outcome = match (command.action.step(), self.mark(&command.at)) {
+            (CutAction::Hold { .. }, Some(mark)) => self.held(mark, scope),
+            (CutAction::PinAlone { .. }, Some(mark)) if !scope.is_some_and(|it| self.decides_alone(it, &mark)) => {
+                CutOutcome::Changed
+            }
             (CutAction::Pin { held, .. }, Some(mark)) if is_unchanged(held, &mark) => CutOutcome::Done { mark },
             // The other groups are paused, so the coordinator must not spend time on finding the position's new owner.
             (CutAction::Hold { .. } | CutAction::Pin { .. }, _) => CutOutcome::Changed,
@@ -95,14 +100,35 @@ impl<S: Store> ApplyContext<'_, S> {
         (outside.iter().map(|at| at.0.len()).sum::<usize>() <= MAX_ANCHOR_BYTES).then(|| outside.into_iter().collect())
     }
 
-    fn held(&self, mark: GroupMark) -> CutOutcome {
+    /// Returns the anchors of the range's intents outside both the range and this group, or `None` if too many exist.
+    fn foreign_anchors(&self, scope: &CutScope, mark: &GroupMark) -> Option<Vec<Position>> {
+        let mut anchors = self.anchors_outside(&scope.scan)?;
+        anchors.retain(|at| (!mark.served.contains(at)).or_bug(Bug::RangeCutIgnoresAnchors, || false));
+        Some(anchors)
+    }
+
+    /// Returns true if the group's own state determines all rows of the range.
+    fn decides_alone(&self, scope: &CutScope, mark: &GroupMark) -> bool {
+        scope.is_covered_by([&mark.served]) && self.foreign_anchors(scope, mark).is_some_and(|it| it.is_empty())
+    }
+
+    fn held(&self, mark: GroupMark, scope: Option<&CutScope>) -> CutOutcome {
         let table = &*self.transactions;
-        let committed: Vec<_> = table.commit_records().map(|record| (record.id, record.decision)).collect();
-        let writers: BTreeSet<_> = table.intents().filter(|it| it.is_exclusive()).map(|intent| intent.id).collect();
+        let records = table.commit_records().filter(|record| {
+            scope.is_none_or(|scope| record.prepared.iter().flatten().any(|key| scope.scan.contains(key)))
+        });
+        let committed: Vec<_> = records.map(|record| (record.id, record.decision)).collect();
+        let intents =
+            table.intents().filter(|it| it.is_exclusive() && scope.is_none_or(|of| of.scan.contains(&it.key)));
+        let writers = Vec::from_iter(intents.map(|intent| intent.id).collect::<BTreeSet<TxnId>>());
         if committed.len() + writers.len() > MAX_CUT_TRANSACTIONS {
             return CutOutcome::Changed;
         }
-        CutOutcome::Held { mark, committed, writers: writers.into_iter().collect() }
+        match scope.map(|scope| self.foreign_anchors(scope, &mark)) {
+            None => CutOutcome::Held { mark, committed, writers },
+            Some(Some(anchors)) => CutOutcome::HeldRange { mark, committed, writers, anchors },
+            Some(None) => CutOutcome::Changed,
+        }
     }
 }
 

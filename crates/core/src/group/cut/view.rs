@@ -8,7 +8,7 @@ use crate::group::tablets::{Location, MAX_DEADLINE};
 use crate::group::value::{Extras, NewValue, ValueHeader};
 use crate::group::{StateMachine, TabletMap, read_watched_page};
 use crate::planted::{Bug, OrBug};
-use crate::scan::{Page, PageLimits};
+use crate::scan::{Page, PageLimits, Scan};
 use crate::store::{RangeScan, Store, StoreError, Visit};
 use crate::time::{LogTime, Wall};
 use crate::txn::{Action, Decision, TxnId, parse_number};
@@ -32,6 +32,8 @@ pub struct CutView<V> {
     view: V,
     pub(crate) tablets: TabletMap,
     log_time: LogTime,
+    /// The keys of a range cut.
+    range: Option<Scan>,
     /// The writes that pages show on top of `view`, by store key.
     writes: BTreeMap<Vec<u8>, CommittedWrite>,
 }
@@ -40,34 +42,41 @@ impl<V> CutView<V> {
     /// Pins the current state of `machine`, whose last entry has the clock reading `wall`.
     pub(crate) fn pin<S: Store<View = V>>(
         machine: &StateMachine<S>,
+        range: Option<Scan>,
         decisions: &[(TxnId, Decision)],
         wall: Wall,
     ) -> Self {
         let level = machine.state().feature_level;
         let date = date_of_write(level, machine.state().log_time, wall);
         let (tablets, decisions) = (machine.readable_tablets(), BTreeMap::from_iter(decisions.iter().copied()));
-        let writes = machine.transactions().intents().filter_map(|intent| {
-            let (decision, position) = (*decisions.get(&intent.id)?, intent.key.position());
-            let action = intent.committed_write(decision);
-            let action = action.or_bug(Bug::CutAppliesLateIntent, || intent.write(decision.branch))?.clone();
-            let location = tablets.find(&position.0)?.location();
-            let at = layout::data_key(location.tablet, Keyspace::Values, &position.0);
-            let modified = StoredDate::new(date, level, location);
-            Some((at, CommittedWrite { action, version: decision.version, location, modified }))
-        });
-        Self { writes: writes.collect(), view: machine.store().view(), tablets, log_time: machine.state().log_time }
+        let intents = machine.transactions().intents();
+        let writes =
+            intents.filter(|it| range.as_ref().is_none_or(|range| range.contains(&it.key))).filter_map(|intent| {
+                let (decision, position) = (*decisions.get(&intent.id)?, intent.key.position());
+                let action = intent.committed_write(decision);
+                let action = action.or_bug(Bug::CutAppliesLateIntent, || intent.write(decision.branch))?.clone();
+                let location = tablets.find(&position.0)?.location();
+                let at = layout::data_key(location.tablet, Keyspace::Values, &position.0);
+                let modified = StoredDate::new(date, level, location);
+                Some((at, CommittedWrite { action, version: decision.version, location, modified }))
+            });
+        let writes = writes.collect();
+        Self { writes, view: machine.store().view(), tablets, log_time: machine.state().log_time, range }
     }
 }
 
 impl<V: RangeScan> CutView<V> {
     /// Reads the page at `cursor`. Returns `None` if the cursor is outside the view's range. Each row has the TTL that
-    /// remained at the time of the cut.
+    /// remained at the time of the cut. No cursor reaches beyond the keys of a range cut.
     pub fn read(&self, cursor: &CutCursor, limits: PageLimits) -> Result<Option<Page>, StoreError> {
-        read_watched_page(&Resolved(self), &self.tablets, &cursor.scan(), limits, self.log_time)
+        let range = self.range.as_ref().or_bug(Bug::RangeCutTrustsCursor, || None);
+        let scan = range.map_or_else(|| cursor.scan(), |range| range.clipped(cursor.scan().span()));
+        read_watched_page(&Resolved(self), &self.tablets, &scan, limits, self.log_time)
     }
 }
 
-/// The records that a view would have after its committed transactions were resolved, and its sessions had ended.
+/// The records that a view would have after its committed transactions were resolved. In a cut of the whole ring,
+/// its sessions have ended too.
 struct Resolved<'a, V>(&'a CutView<V>);
 
 impl<V: RangeScan> RangeScan for Resolved<'_, V> {
@@ -112,6 +121,9 @@ impl<V: RangeScan> RangeScan for Resolved<'_, V> {
 impl<V> Resolved<'_, V> {
     /// Returns what the end of its session would leave of the record at the store key `at`.
     fn after_session<'r>(&self, at: &[u8], record: &'r [u8]) -> Option<Cow<'r, [u8]>> {
+        if self.0.range.is_some() {
+            return Some(record.into());
+        }
         let bound = ValueHeader::parse(record).filter(|(header, _)| header.extras.session.is_some());
         let Some((mut header, payload_at)) = bound.or_bug(Bug::CutIncludesSessionKeys, || None) else {
             return Some(record.into());

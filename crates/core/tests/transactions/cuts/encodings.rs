@@ -4,10 +4,12 @@ use super::at_start;
 use crate::transactions::encodings::{ATTEMPT, DECISION, layout, pin};
 use scatter_core::command::CommandOutcome;
 use scatter_core::cut::{
-    CutAction, CutCommand, CutCursor, CutId, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS, MAX_FLOOR, MissingView,
+    CutAction, CutCommand, CutCursor, CutId, CutOutcome, CutScope, GroupMark, MAX_CUT_TRANSACTIONS, MAX_FLOOR,
+    MissingView,
 };
 use scatter_core::group::MAX_MEMBERS;
 use scatter_core::ring::{KeyRange, MAX_POSITION_BYTES, Position};
+use scatter_core::scan::Scan;
 use scatter_core::types::{GroupId, NodeId, RangeVersion, Slot, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -45,6 +47,7 @@ fn cursor() -> CutCursor {
 
 #[test]
 fn layouts_are_stable() {
+    let scope = CutScope { account: 1, user: 2, scan: Scan::all() };
     for (action, text) in [
         (CutAction::Probe { id: CUT }, "1 CUT"),
         (CutAction::Hold { id: CUT, hold_ms: 9 }, "2 CUT 9:4"),
@@ -60,6 +63,7 @@ fn layouts_are_stable() {
         (CutAction::RecordBackup { age_ms: 1, keys: 2, bytes: 3 }, "7 1:8 2:8 3:8"),
         (CutAction::RecordRestorePoint { age_ms: 1, every_ms: 2 }, "14 1:8 2:8"),
         (CutAction::CheckContinuity { since: Version(9) }, "15 9:8"),
+        (CutAction::PinAlone { id: CUT, ttl_ms: 9 }.within(Some(&scope)), "17 1:8 2:8 0:4 0 0:4 0 16 CUT 9:4"),
     ] {
         pin(CutCommand { at: position("p"), action }, &format!("64 'p {}", expand(text)));
     }
@@ -69,6 +73,15 @@ fn layouts_are_stable() {
     for (outcome, text) in [
         (CutOutcome::Done { mark: mark() }, "64 MARK"),
         (CutOutcome::Held { mark: mark(), committed, writers: vec![ATTEMPT] }, "65 MARK 1:4 ID 7:8 2 1:4 ID"),
+        (
+            CutOutcome::HeldRange {
+                mark: mark(),
+                committed: Vec::new(),
+                writers: vec![ATTEMPT],
+                anchors: vec![position("p")],
+            },
+            "70 MARK 0:4 1:4 ID 1:4 'p",
+        ),
         (CutOutcome::Changed, "66"),
         (CutOutcome::TooManyCuts { open: vec![CUT] }, "67 1:4 CUT"),
         (CutOutcome::Unsupported, "68"),

@@ -101,7 +101,7 @@ fn view_of_a_merged_group_is_renewed_and_expires() {
     renew(&mut ring, 2 * TTL_MS);
     for (millis, missing) in [(0, None), (TTL_MS, None), (2 * TTL_MS, Some(MissingView::Gone))] {
         ring.applier.expire_cuts(at(millis));
-        assert_eq!(ring.applier.cut_view(&cursor).err(), missing);
+        assert_eq!(ring.applier.cut_view(None, &cursor).err(), missing);
     }
 }
 
@@ -113,10 +113,10 @@ fn view_is_pending_until_the_pin_and_gone_after_its_end() {
         let mut ring = Ring::new(&[]);
         let pin = ring.hold(ID);
         let cursor = cursor(ID, FIRST, ring.state(FIRST).applied.next());
-        assert_eq!(ring.applier.cut_view(&cursor).err(), Some(MissingView::Pending));
+        assert_eq!(ring.applier.cut_view(None, &cursor).err(), Some(MissingView::Pending));
         ring.route(&pin);
-        assert_eq!(ring.applier.cut_view(&cursor).err(), None);
+        assert_eq!(ring.applier.cut_view(None, &cursor).err(), None);
         end(&mut ring);
-        assert_eq!(ring.applier.cut_view(&cursor).err(), Some(MissingView::Gone));
+        assert_eq!(ring.applier.cut_view(None, &cursor).err(), Some(MissingView::Gone));
     }
 }

@@ -5,6 +5,7 @@ mod coordinator;
 mod encodings;
 mod lifetime;
 mod marks;
+mod ranges;
 mod views;
 
 use crate::transactions::ring::Ring;
@@ -99,7 +100,7 @@ impl Ring {
             let mut next = Some(part.cursor.clone());
             while let Some(cursor) = next {
                 assert_eq!(CutCursor::from_token(cut.id, &cursor.token()).as_ref(), Some(&cursor));
-                let page = self.applier.cut_view(&cursor).unwrap().read(&cursor, limits).unwrap().unwrap();
+                let page = self.applier.cut_view(None, &cursor).unwrap().read(&cursor, limits).unwrap().unwrap();
                 next = cursor.after(&page);
                 assert!(next.as_ref().is_none_or(|next| next.from > cursor.from), "the page makes no progress");
                 pages.push(page);

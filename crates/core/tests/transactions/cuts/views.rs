@@ -25,7 +25,7 @@ fn view_excludes_later_entries_of_the_same_batch() {
     let pin = ring.hold(ID).to_bytes();
     ring.apply_batch(FIRST, Version(0), &[pin.clone(), plain_put(1, "after").to_bytes(), pin]);
     let cursor = cursor(ID, FIRST, ring.state(FIRST).applied);
-    let page = ring.applier.cut_view(&cursor).unwrap().read(&cursor, PageLimits::default()).unwrap();
+    let page = ring.applier.cut_view(None, &cursor).unwrap().read(&cursor, PageLimits::default()).unwrap();
     assert_eq!(rows(page.as_slice())[0].value, Some(&b"before"[..]));
     assert_eq!(ring.values(&[1]), ["after"]);
 }
@@ -48,7 +48,7 @@ fn view_shows_no_keys_of_a_group_that_shares_its_tablet() {
     let mut ring = Ring::new(&[5]);
     ring.run(each(&[1, 6], put("x"))).unwrap();
     let first = ring.cut(1).unwrap().parts.remove(0).cursor;
-    let view = ring.applier.cut_view(&first).unwrap();
+    let view = ring.applier.cut_view(None, &first).unwrap();
     let count = |from, to| {
         let page = view.read(&CutCursor { from, to, ..first.clone() }, PageLimits::default()).unwrap();
         page.map(|page| page.rows.len())

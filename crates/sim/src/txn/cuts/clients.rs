@@ -11,9 +11,10 @@ use crate::txn::specification::Rows;
 use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::cut::{
-    Cut, CutAction, CutCall, CutCommand, CutCoordinator, CutFailure, CutKind, CutProtocol, MAX_HOLD, Sweep,
+    Cut, CutAction, CutCall, CutCommand, CutCoordinator, CutFailure, CutKind, CutProtocol, CutScope, MAX_HOLD, Sweep,
 };
 use scatter_core::ring::Position;
+use scatter_core::scan::Scan;
 use scatter_core::time::nanos;
 use scatter_core::types::Version;
 use std::ops::RangeInclusive;
@@ -21,6 +22,9 @@ use std::time::Duration;
 
 /// The timeout of sweeps and of clean-up commands.
 const SWEEP_TIMEOUT: Time = 3 * SECOND;
+
+/// The users that take range cuts. Each has its own account.
+pub(super) const USERS: [u64; 2] = [1, 2];
 
 /// The calls that wait until a scenario releases them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,6 +38,7 @@ pub(super) enum Delayed {
 #[derive(Clone, Debug)]
 pub(super) struct Script {
     pub(super) kind: CutKind,
+    pub(super) scope: Option<CutScope>,
     pub(super) hold: Time,
     pub(super) ttl: Time,
     /// The time after which the client gives up taking the cut, or reading one page.
@@ -50,6 +55,7 @@ impl Default for Script {
         let hold = nanos(MAX_HOLD);
         Self {
             kind: CutKind::Plain,
+            scope: None,
             hold,
             ttl: 20 * SECOND,
             timeout: TIMEOUT,
@@ -113,6 +119,7 @@ impl World {
         let holds = [MILLISECOND, random.spread(10 * MILLISECOND, nanos(MAX_HOLD)), 100 * MILLISECOND];
         let script = Script {
             kind: CutKind::Plain,
+            scope: None,
             hold: *random.pick(&holds),
             ttl: random.spread(SECOND, 5 * SECOND),
             timeout: random.between(SECOND, 4 * SECOND),
@@ -120,14 +127,30 @@ impl World {
             abandons: random.permille(150),
             delayed: None,
         };
-        self.start_cut(script);
+        let scope = self.draw_scope();
+        self.start_cut(Script { scope, ..script });
+    }
+
+    /// Sometimes returns a range between two keys, or from one key to the end of the ring.
+    fn draw_scope(&mut self) -> Option<CutScope> {
+        if !self.txn.random.permille(400) {
+            return None;
+        }
+        let mut bounds = [(); 2].map(|()| self.txn.random.pick(&self.txn.keys).position());
+        bounds.sort();
+        let ([from, to], user) = (bounds, *self.txn.random.pick(&USERS));
+        let to = (from < to).then_some(to);
+        Some(CutScope { account: user, user, scan: Scan::all().clipped((from, to)) })
     }
 
     /// Starts a client that takes and reads a cut, and returns its index.
     pub(super) fn start_cut(&mut self, script: Script) -> usize {
         let [hold, ttl] = [script.hold, script.ttl].map(Duration::from_nanos);
-        let mut coordinator =
-            CutCoordinator::of_kind(script.kind, self.txn.random.next(), hold, ttl, self.draw_starts());
+        let (request, starts) = (self.txn.random.next(), self.draw_starts());
+        let mut coordinator = match script.scope.clone() {
+            Some(scope) => CutCoordinator::of_range(scope, request, hold, ttl, starts),
+            None => CutCoordinator::of_kind(script.kind, request, hold, ttl, starts),
+        };
         self.txn.cuts.counts.requested += 1;
         self.add_cut_client(script, coordinator.take_calls(), Task::Take(coordinator, self.txn.oracle.moment()))
     }
@@ -178,11 +201,11 @@ impl World {
             self.note([55, client as u64, 1], || format!("CutClient({client}) sends {command:?}"));
             if let CutAction::Pin { id, ttl_ms, .. }
             | CutAction::Mark { id, ttl_ms, .. }
-            | CutAction::Renew { id, ttl_ms } = command.action
+            | CutAction::Renew { id, ttl_ms } = command.action.step()
             {
-                self.txn.cuts.ttl_starts.entry((id, ttl_ms)).or_insert(self.now);
+                self.txn.cuts.ttl_starts.entry((*id, *ttl_ms)).or_insert(self.now);
             }
-            let kind = match &command.action {
+            let kind = match command.action.step() {
                 CutAction::Hold { .. } => Some(Delayed::Hold(command.at.clone())),
                 CutAction::Pin { id, decisions, .. } | CutAction::Mark { id, decisions, .. } => {
                     self.txn.cuts.with_intents.extend(decisions.first().map(|_| *id));

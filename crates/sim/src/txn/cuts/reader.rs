@@ -7,9 +7,9 @@ use crate::plan::{MILLISECOND, SECOND};
 use crate::txn::calls::{OpenCall, Request, Response, Sender};
 use crate::txn::specification::{Rows, listed_rows};
 use crate::world::World;
-use scatter_core::cut::{Cut, CutAction, CutCursor, PageSources};
+use scatter_core::cut::{Cut, CutAction, CutCursor, CutScope, PageSources};
 use scatter_core::ring::Position;
-use scatter_core::scan::{Page, PageLimits};
+use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::types::{NodeId, Version};
 use std::ops::RangeInclusive;
 
@@ -26,6 +26,7 @@ struct Search {
 
 #[derive(Debug)]
 pub(super) struct Reader {
+    scope: Option<CutScope>,
     search: Search,
     /// The parts that the reader has not begun.
     parts: Vec<CutCursor>,
@@ -55,14 +56,17 @@ impl Reader {
 }
 
 impl World {
-    /// I86: the parts of a cut cover the ring in order.
+    /// I86: the parts of a cut cover the ring or its range in order.
     pub(super) fn begin_reading(&mut self, client: usize, cut: Cut, since: usize) -> Result<Task, InvariantViolation> {
         let mut parts: Vec<CutCursor> = cut.parts.into_iter().map(|part| part.cursor).collect();
-        let starts = parts.iter().map(|part| Some(part.from.clone())).chain([None]);
-        let ends = [Some(Position::first())].into_iter().chain(parts.iter().map(|part| part.to.clone()));
-        require(86, starts.eq(ends), || format!("the parts {parts:?} do not cover the ring"))?;
+        let scope = self.txn.cuts.clients[client].script.scope.clone();
+        let (from, to) = scope.as_ref().map_or_else(Scan::all, |scope| scope.scan.clone()).span();
+        let starts = parts.iter().map(|part| Some(part.from.clone())).chain([to]);
+        let ends = [Some(from)].into_iter().chain(parts.iter().map(|part| part.to.clone()));
+        require(86, starts.eq(ends), || format!("the parts {parts:?} do not cover {scope:?}"))?;
         self.txn.random.shuffle(&mut parts);
         let reader = Reader {
+            scope,
             search: self.search_for(parts.swap_remove(0)),
             parts,
             rows: Rows::new(),
@@ -94,10 +98,11 @@ impl World {
         if !script.abandons && self.now > reader.renewed_at + script.ttl / 4 {
             (reader.renewed_at, reader.renewals) = (self.now, reader.renewals + 1);
             let ttl_ms = (script.ttl / MILLISECOND) as u32 + reader.renewals;
-            self.start_sweep(CutAction::Renew { id: cursor.id, ttl_ms });
+            self.start_sweep(CutAction::Renew { id: cursor.id, ttl_ms }.within(script.scope.as_ref()));
         }
         let [rows, bytes, records] = [6, 16_000, 12].map(|most| self.txn.random.between(1, most) as u32);
-        let request = Request::CutPage(node, cursor.clone(), PageLimits { rows, bytes, records, keys_only: false });
+        let limits = PageLimits { rows, bytes, records, keys_only: false };
+        let request = Request::CutPage(node, script.scope.clone(), cursor.clone(), limits);
         let delay = MILLISECOND + self.txn.random.below(script.think_time);
         let deadline = self.now + delay + NODE_TIMEOUT;
         let call = OpenCall::new(Sender::CutClient(client), cursor.from.clone(), request, deadline);
@@ -147,6 +152,10 @@ impl World {
         cuts.counts.under_faults += u64::from(reader.is_under_faults);
         cuts.counts.with_intents += u64::from(cuts.with_intents.contains(&reader.search.cursor.id));
         cuts.counts.across_range_changes += u64::from(have_ranges_changed);
+        if let Some(scope) = &reader.scope {
+            self.txn.counts.count("range cuts", 1);
+            return self.txn.oracle.check_range_cut(reader.moments.clone(), &reader.rows, &scope.scan);
+        }
         let kept = reader.rows.iter().filter(|(key, row)| self.txn.oracle.journal.on_end(key, row.version).is_some());
         kept.for_each(|_| self.txn.counts.count("kept keys in cuts", 1));
         self.txn.oracle.check_cut(reader.moments.clone(), &reader.rows, reader.version)
@@ -155,7 +164,7 @@ impl World {
     fn end_reading(&mut self, client: usize, reader: &Reader, ending: Task) -> Task {
         self.note([56, client as u64, 2], || format!("CutClient({client}) stops reading: {ending:?}"));
         if !self.txn.cuts.clients[client].script.abandons {
-            self.start_sweep(CutAction::Free { id: reader.search.cursor.id });
+            self.start_sweep(CutAction::Free { id: reader.search.cursor.id }.within(reader.scope.as_ref()));
         }
         ending
     }

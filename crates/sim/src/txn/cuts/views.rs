@@ -1,5 +1,6 @@
 //! A node's side of cuts: serves pages, and tracks the views that the node must keep.
 
+use super::clients::USERS;
 use crate::history::Time;
 use crate::host::Process;
 use crate::invariants::{CheckResult, InvariantViolation, require};
@@ -8,7 +9,7 @@ use crate::txn::Response;
 use crate::world::World;
 use scatter_core::applier::{AppliedEntry, ApplyOutput};
 use scatter_core::command::CommandOutcome;
-use scatter_core::cut::{CutAction, CutCursor, CutId, CutOutcome, MAX_CUTS};
+use scatter_core::cut::{CutAction, CutCursor, CutId, CutOutcome, CutScope, MAX_ACCOUNT_CUTS, MAX_CUTS};
 use scatter_core::group::{Piece, TabletMap};
 use scatter_core::input::Input;
 use scatter_core::scan::PageLimits;
@@ -42,13 +43,14 @@ impl Process {
     pub(in crate::txn) fn read_cut_page(
         &self,
         node: NodeId,
+        scope: Option<&CutScope>,
         cursor: &CutCursor,
         limits: PageLimits,
     ) -> Result<Response, InvariantViolation> {
         if self.node.id() != node {
             return Ok(Response::Refused);
         }
-        match self.applier.cut_view(cursor).map(|view| view.read(cursor, limits)) {
+        match self.applier.cut_view(scope, cursor).map(|view| view.read(cursor, limits)) {
             Ok(Ok(Some(page))) => Ok(Response::Page(page)),
             Ok(Err(StoreError::Damaged)) => Ok(Response::Refused),
             Ok(other) => Err(InvariantViolation { number: 86, text: format!("{cursor:?} is read as {other:?}") }),
@@ -84,9 +86,9 @@ impl World {
                 continue;
             };
             txn.pinned.0.retain(|_, view| self.now < view.period.end);
-            match (command.action, &**outcome) {
+            match (command.action.step().clone(), &**outcome) {
                 (CutAction::Pin { id, ttl_ms, .. } | CutAction::Mark { id, ttl_ms, .. }, CutOutcome::Done { .. }) => {
-                    if let Some(tablets) = applier.pinned_tablets(id, group).cloned() {
+                    if let Some(tablets) = applier.pinned_tablets(command.action.scope(), id, group).cloned() {
                         let period = self.now..end_of(id, ttl_ms);
                         txn.pinned.0.entry((id, group)).or_insert(PinnedView { period, tablets });
                     }
@@ -103,6 +105,8 @@ impl World {
                 txn.pinned.0.retain(|(_, of), _| of != group && applier.state(*of).is_some());
             }
         }
-        require(89, applier.open_cuts().len() <= MAX_CUTS, || format!("host {host} keeps too many cuts"))
+        let are_limited = applier.count_cuts(None) <= MAX_CUTS
+            && USERS.iter().all(|user| applier.count_cuts(Some(*user)) <= MAX_ACCOUNT_CUTS);
+        require(89, are_limited, || format!("host {host} keeps too many cuts"))
     }
 }
