@@ -12,7 +12,7 @@ use scatter_auth::Authorized;
 use scatter_protocol::admission::Limiter;
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Found, Idempotency, Operation, Outcome};
-use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutKind};
+use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutKind, CutScope};
 use scatter_protocol::range::Snapshot;
 use scatter_protocol::ring::Key;
 use scatter_protocol::scan::{Page, Rows, Scan};
@@ -321,9 +321,11 @@ pub struct TxnRequest {
     pub deadline: Instant,
 }
 
-/// A request to take a cut: a linearizable snapshot of all keys.
+/// A request to take a cut: a linearizable snapshot of all keys, or of a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CutRequest {
+    /// The reader and the keys of a range cut, which is always plain.
+    pub scope: Option<CutScope>,
     /// Whether the cut has views, a mark or both.
     pub kind: CutKind,
     /// The limit for the pause of writes.
@@ -350,10 +352,14 @@ pub struct CutReply {
 /// A request for one page of a cut.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CutPageRequest {
+    /// The reader and the keys of a range cut.
+    pub scope: Option<CutScope>,
     /// The start of the page.
     pub cursor: CutCursor,
     /// The maximum number of rows.
     pub limit: u32,
+    /// True if values are omitted.
+    pub keys_only: bool,
     /// The deadline for the reply.
     pub deadline: Instant,
 }
@@ -361,7 +367,7 @@ pub struct CutPageRequest {
 /// A request to renew or free a cut, to record a backup, or to raise the version floor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SweepRequest {
-    /// The action for every group.
+    /// The action for every group, or for those of its range.
     pub action: CutAction,
     /// The deadline for the reply.
     pub deadline: Instant,

@@ -1,5 +1,5 @@
-//! The routes for backup and restore. The pages of a cut share the limits and encoders of scans, and are served by
-//! `scan/cut.rs`.
+//! The routes for cuts, backup and restore. The pages of a cut share the limits and encoders of scans, and are served
+//! by `scan/cut.rs`.
 
 mod audit;
 pub(crate) mod query;
@@ -14,7 +14,7 @@ use crate::settings::ApiSettings;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use scatter_auth::{Caller, Permission};
-use scatter_protocol::cut::{CutAction, CutKind, CutPart};
+use scatter_protocol::cut::{CutAction, CutKind, CutPart, CutScope};
 use scatter_service::Problem;
 use scatter_service::http::Body;
 use serde_json::json;
@@ -68,11 +68,15 @@ impl<'a> CutOperation<'a> {
         }
     }
 
-    fn precheck(self, caller: &Caller) -> Result<(), Problem> {
+    const fn takes_range(self) -> bool {
+        matches!(self, Self::Create | Self::Read(_) | Self::Renew(_) | Self::Free(_))
+    }
+
+    fn precheck(self, scope: Option<&CutScope>, caller: &Caller) -> Result<(), Problem> {
         Ok(match self {
             Self::RecordBackup | Self::RecordRestorePoint | Self::Unfollow => caller.precheck(Permission::Backup),
             Self::RaiseFloor => caller.precheck(Permission::Restore),
-            _ => check_cut_permissions(|permission| caller.precheck(permission)),
+            _ => check_cut_permissions(scope, |permission| caller.precheck(permission)),
         }?)
     }
 }
@@ -92,7 +96,10 @@ impl<B: Backend> Cuts<'_, B> {
         head: &Parts,
         has_body: bool,
     ) -> Result<Response<Body>, Problem> {
-        operation.precheck(self.caller)?;
+        let query = head.uri.query().unwrap_or_default();
+        let (scope, query) =
+            if operation.takes_range() { query::split_scope(query, self.caller)? } else { (None, query.to_owned()) };
+        operation.precheck(scope.as_ref(), self.caller)?;
         if has_body {
             return Err(malformed("this request takes no body; its parameters belong in the query"));
         }
@@ -109,9 +116,9 @@ impl<B: Backend> Cuts<'_, B> {
                 | CutOperation::RaiseFloor
         );
         let _permit = if needs_permit { self.caller.acquire_permit()? } else { None };
-        let query = head.uri.query();
+        let query = Some(query.as_str());
         let action = match operation {
-            CutOperation::Create => return self.create(query::create(query, deadline)?).await,
+            CutOperation::Create => return self.create(query::create(scope, query, deadline)?).await,
             CutOperation::Mark => return self.create(query::mark(query, deadline)?).await,
             CutOperation::ListBoots => {
                 request::no_parameters(query)?;
@@ -121,10 +128,10 @@ impl<B: Backend> Cuts<'_, B> {
                 return Ok(reply::json(format!("{}\n", json!({ "boots": boots })).into_bytes()));
             }
             CutOperation::Read(id) => {
-                return self.scans.cut_page(query::page(id, query, deadline)?, &head.headers, self.caller).await;
+                return self.scans.cut_page(query::page(id, scope, query, deadline)?, &head.headers, self.caller).await;
             }
             CutOperation::CheckContinuity => query::continuity(query)?,
-            CutOperation::Renew(id) => query::renew(id, query)?,
+            CutOperation::Renew(id) => query::renew(id, scope.as_ref(), query)?,
             CutOperation::Free(id) => {
                 request::no_parameters(query)?;
                 CutAction::Free { id: query::id(id)? }
@@ -137,15 +144,16 @@ impl<B: Backend> Cuts<'_, B> {
             }
             CutOperation::RaiseFloor => query::floor(query)?,
         };
-        self.sweep(SweepRequest { action, deadline }).await
+        self.sweep(SweepRequest { action: action.within(scope.as_ref()), deadline }).await
     }
 
     async fn create(&self, request: CutRequest) -> Result<Response<Body>, Problem> {
         let request = self.caller.authorize(request)?;
         let (kind, ttl, audit) = (request.kind, request.ttl, audit::for_cut(self.caller, &request));
+        let is_range = request.scope.is_some();
         let reply = self.backend.take_cut(request).await.map_err(|failure| reply::failure(failure, Access::Read));
         let id = reply.as_ref().ok().map(|reply| reply.cut.id);
-        let answer = reply.map(|reply| created(&reply, kind, ttl));
+        let answer = reply.map(|reply| created(&reply, kind, ttl, is_range));
         if let Some(mut audit) = audit {
             if let Some(id) = id {
                 audit.fields["cut"] = id.to_string().into();
@@ -168,10 +176,21 @@ impl<B: Backend> Cuts<'_, B> {
     }
 }
 
-fn created(CutReply { cut, cluster, cluster_name }: &CutReply, kind: CutKind, ttl: Duration) -> Response<Body> {
+fn created(
+    CutReply { cut, cluster, cluster_name }: &CutReply,
+    kind: CutKind,
+    ttl: Duration,
+    is_range: bool,
+) -> Response<Body> {
     let part = |CutPart { cursor, keys, bytes }: &CutPart| {
         let (start, end) = (cursor.from.to_string(), cursor.to.as_ref().map(ToString::to_string));
-        json!({ "cursor": query::cursor_text(cursor), "start": start, "end": end, "keys": keys, "bytes": bytes })
+        let mut part = json!({ "cursor": query::cursor_text(cursor), "start": start, "end": end });
+        // The estimates cover the whole group, which can have the keys of other users.
+        if !is_range {
+            part["keys"] = (*keys).into();
+            part["bytes"] = (*bytes).into();
+        }
+        part
     };
     let mut document = json!({
         "version": cut.version.0,

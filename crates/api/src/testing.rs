@@ -57,7 +57,8 @@ struct State {
     usage_error: Option<u64>,
     writes: Vec<WriteRequest>,
     records_writes: bool,
-    cuts: HashMap<CutId, View>,
+    /// The cuts, by ID and by the user of a range cut.
+    cuts: HashMap<(CutId, Option<u64>), View>,
     last_sweep: Option<CutAction>,
     sessions: BTreeMap<Position, SessionInfo>,
     details: BTreeMap<SessionId, Details>,
@@ -302,16 +303,18 @@ impl Backend for MemoryBackend {
         })
     }
 
-    async fn take_cut(&self, _request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
+    async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
         let mut state = self.state.lock();
         state.injected_failure()?;
         let id = CutId { request: state.next().0, attempt: 0 };
-        let view: View = state.keys.iter().map(|(key, it)| (key.position(), (key.clone(), it.clone()))).collect();
+        let scan = request.scope.as_ref().map_or_else(Scan::all, |scope| scope.scan.clone());
+        let keys = state.keys.iter().filter(|(key, _)| scan.contains(key));
+        let view: View = keys.map(|(key, it)| (key.position(), (key.clone(), it.clone()))).collect();
         let bytes = view.values().map(|(key, it)| (key.bytes().len() + it.found.value.len()) as u64).sum();
         let cursor =
             CutCursor { id, group: GROUP, slot: Slot(1), nodes: vec![NodeId(1)], from: Position::first(), to: None };
         let parts = vec![CutPart { cursor, keys: view.len() as u64, bytes }];
-        state.cuts.insert(id, view);
+        state.cuts.insert((id, request.scope.as_ref().map(|scope| scope.user)), view);
         Ok(CutReply {
             cut: Cut { id, version: Version(state.last), parts },
             cluster: ClusterId(1),
@@ -322,8 +325,9 @@ impl Backend for MemoryBackend {
     async fn cut_page(&self, request: Authorized<CutPageRequest>) -> Result<Page, Failure> {
         let mut state = self.state.lock();
         state.injected_failure()?;
-        let view = state.cuts.get(&request.cursor.id).ok_or(Failure::rejected(Reason::CutLost, "the cut was freed"))?;
-        let (mut rest, mut rows) = (view.range(request.cursor.from.clone()..), RowsBuilder::new(false));
+        let name = (request.cursor.id, request.scope.as_ref().map(|scope| scope.user));
+        let view = state.cuts.get(&name).ok_or(Failure::rejected(Reason::CutLost, "the cut was freed"))?;
+        let (mut rest, mut rows) = (view.range(request.cursor.from.clone()..), RowsBuilder::new(request.keys_only));
         for (_, (key, stored)) in rest.by_ref().take(request.limit as usize) {
             stored.push_to(&mut rows, key);
         }
@@ -333,8 +337,8 @@ impl Backend for MemoryBackend {
     async fn sweep(&self, request: Authorized<SweepRequest>) -> Result<(), Failure> {
         let mut state = self.state.lock();
         state.injected_failure()?;
-        match request.action {
-            CutAction::Free { id } => drop(state.cuts.remove(&id)),
+        match request.action.step() {
+            CutAction::Free { id } => drop(state.cuts.remove(&(*id, request.action.scope().map(|scope| scope.user)))),
             CutAction::RaiseFloor { above } => state.last = state.last.max(above.0),
             _ => {}
         }

@@ -138,6 +138,11 @@ async fn bad_input_is_named_and_has_no_effect() {
         ("POST /v1/cuts?tll=1h", "expected one of: ttl, hold"),
         ("POST /v1/cuts?mark=no", "`mark` = `no` is not true or false"),
         ("POST /v1/marks?ttl=1m", "`ttl`"),
+        ("POST /v1/marks?prefix=a/", "`prefix` is unknown"),
+        ("POST /v1/cuts?prefix=&ttl=61m", "`ttl` is over the limit of 3600s"),
+        ("POST /v1/cuts?prefix=a/&hold=1001ms", "`hold` is over the limit of 1s"),
+        ("POST /v1/cuts?prefix=a/&mark", "takes no `mark`"),
+        ("POST /v1/cuts?start=a/1&end=b/1", "equal up to the first slash"),
         ("DELETE /v1/cuts/", "not the ID of a cut"),
         ("PUT /v1/cuts/abc", "not the ID of a cut"),
         (&format!("PUT /v1/cuts/{id}?ttl=50d"), "`ttl` is over the limit"),
@@ -191,6 +196,32 @@ async fn each_route_needs_its_permissions() {
             assert!(if is_allowed { status.is_success() } else { status == 403 }, "{role}: {line}: {status}");
         }
     }
+}
+
+#[tokio::test]
+async fn cut_of_a_range_needs_only_permission_to_read_it() {
+    let mut server = Server::new();
+    for key in ["a/b%20c", "a/d", "b/1"] {
+        server.send_body(&format!("PUT /v1/kv/{key}"), "value").await;
+    }
+    server.log_in("read = ['a/']");
+    let cut = lines(server.send("POST /v1/cuts?prefix=a/b+").await).await.remove(0);
+    assert!(cut["ttl_ms"] == 300_000 && cut["parts"][0].get("keys").is_none(), "{cut}");
+    let [id, cursor] = [&cut["id"], &cut["parts"][0]["cursor"]].map(|text| text.as_str().unwrap());
+    let rows = lines(server.send(&format!("GET /v1/cuts/{id}?prefix=a/b+&cursor={cursor}&keys_only")).await).await;
+    assert!(rows.len() == 1 && rows[0]["key"] == "a/b c" && rows[0].get("value").is_none(), "{rows:?}");
+    for (range, is_allowed) in [("prefix=b/", false), ("prefix=a", false), ("prefix=", false), ("prefix=a/b+", true)] {
+        for line in [
+            format!("POST /v1/cuts?{range}"),
+            format!("GET /v1/cuts/{id}?{range}&cursor={cursor}"),
+            format!("PUT /v1/cuts/{id}?{range}"),
+            format!("DELETE /v1/cuts/{id}?{range}"),
+        ] {
+            let status = server.send(&line).await.status();
+            assert!(if is_allowed { status.is_success() } else { status == 403 }, "{line}: {status}");
+        }
+    }
+    assert_eq!(server.send(&format!("GET /v1/cuts/{id}?prefix=a/b+&cursor={cursor}")).await.status(), 410);
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ use scatter_protocol::admission::Limiter;
 use scatter_protocol::command::IDEMPOTENCY_FULL;
 use scatter_protocol::cut::CutAction;
 use scatter_protocol::ring::Position;
-use scatter_protocol::scan::Page;
+use scatter_protocol::scan::{Page, PageLimits};
 use scatter_protocol::txn::{OpErrorKind, TxnResult};
 use scatter_protocol::types::ClusterId;
 use scatter_protocol::usage::RecordQuery;
@@ -142,7 +142,11 @@ impl Backend for ClientBackend {
 
     async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
         let hold = if request.is_default_hold { self.client.timeout_for_all_nodes(request.hold) } else { request.hold };
-        let cut = self.client.take_cut(request.kind, hold, request.ttl, time_left(request.deadline)).await;
+        let (ttl, timeout) = (request.ttl, time_left(request.deadline));
+        let cut = match &request.scope {
+            Some(scope) => self.client.take_range_cut(scope, hold, ttl, timeout).await,
+            None => self.client.take_cut(request.kind, hold, ttl, timeout).await,
+        };
         Ok(CutReply {
             cut: cut.map_err(cut_failure)?,
             cluster: self.client.cluster_id().unwrap_or_default(),
@@ -151,7 +155,9 @@ impl Backend for ClientBackend {
     }
 
     async fn cut_page(&self, request: Authorized<CutPageRequest>) -> Result<Page, Failure> {
-        self.client.cut_page(&request.cursor, request.limit, time_left(request.deadline)).await.map_err(cut_failure)
+        let CutPageRequest { scope, cursor, limit, keys_only, deadline } = request.into_inner();
+        let limits = PageLimits { rows: limit, keys_only, ..PageLimits::default() };
+        self.client.cut_page(scope.as_ref(), &cursor, limits, time_left(deadline)).await.map_err(cut_failure)
     }
 
     async fn sweep(&self, request: Authorized<SweepRequest>) -> Result<(), Failure> {
@@ -375,7 +381,9 @@ fn cut_failure(error: CutError) -> Failure {
             Failure { group: Some(*group), limiter: Some(Limiter::Cuts), ..rejected(Reason::Overloaded) }
         }
         CutError::Interrupted => rejected(Reason::CutInterrupted),
-        CutError::TooManyCuts(_) => Failure::limited(Reason::TooManyCuts, Limiter::Cuts, error.to_string()),
+        CutError::TooManyCuts(_) | CutError::TooManySnapshots => {
+            Failure::limited(Reason::TooManyCuts, Limiter::Cuts, error.to_string())
+        }
         CutError::Unsupported => rejected(Reason::UpgradeIncomplete),
         CutError::Lost => rejected(Reason::CutLost),
         CutError::Other(reason) => caused_by(reason),

@@ -8,11 +8,12 @@ use serde_json::json;
 
 const EVENT: &str = "backup_request";
 
-/// Returns `None` for a mark without views, which reveals no data and is taken every few seconds.
+/// Returns `None` for a mark without views, which reveals no data and is taken every few seconds. Like any
+/// scan, a range cut is not audited either.
 pub(super) fn for_cut(caller: &Caller, request: &CutRequest) -> Option<AuditGuard> {
     let [ttl_ms, hold_ms] = [request.ttl, request.hold].map(|span| span.as_millis() as u64);
     let fields = json!({ "action": "create_cut", "ttl_ms": ttl_ms, "hold_ms": hold_ms });
-    (request.kind != CutKind::MarkOnly).then(|| AuditGuard::begin(caller, EVENT, fields))
+    (request.kind != CutKind::MarkOnly && request.scope.is_none()).then(|| AuditGuard::begin(caller, EVENT, fields))
 }
 
 /// Returns `None` for renewals and restore points, which a backup repeats many times.
@@ -29,6 +30,8 @@ pub(super) fn for_sweep(caller: &Caller, action: &CutAction) -> Option<AuditGuar
         | CutAction::Probe { .. }
         | CutAction::Hold { .. }
         | CutAction::Pin { .. }
+        | CutAction::PinAlone { .. }
+        | CutAction::InRange { .. }
         | CutAction::ProbeMark { .. }
         | CutAction::CheckContinuity { .. }
         | CutAction::Mark { .. }

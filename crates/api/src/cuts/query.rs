@@ -1,11 +1,16 @@
-//! Parses and validates the parameters of backup and restore requests.
+//! Parses and validates the parameters of the requests for cuts, backup and restore.
 
 use crate::backend::{CutPageRequest, CutRequest};
 use crate::duration::{self, DurationError};
 use crate::request::{flag, malformed, parameters, parse_duration, parse_limit, truncate};
+use crate::scan::ScanQuery;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use scatter_protocol::cut::{CutAction, CutCursor, CutId, CutKind, MAX_CUT_TTL, MAX_FLOOR, MAX_HOLD};
+use scatter_auth::Caller;
+use scatter_protocol::cut::{
+    CutAction, CutCursor, CutId, CutKind, CutScope, MAX_CUT_TTL, MAX_FLOOR, MAX_HOLD, MAX_RANGE_HOLD, MAX_RANGE_TTL,
+    RANGE_TTL,
+};
 use scatter_protocol::scan::MAX_PAGE_ROWS;
 use scatter_protocol::types::Version;
 use scatter_service::Problem;
@@ -18,33 +23,56 @@ const DEFAULT_HOLD: Duration = Duration::from_millis(250);
 /// How far a version floor may be ahead of this server's clock without `force`: one year.
 const MAX_FLOOR_LEAD: Duration = Duration::from_secs(365 * 24 * 3600);
 
-pub(super) fn create(query: Option<&str>, deadline: Instant) -> Result<CutRequest, Problem> {
+/// Splits a query into the scope of a range cut, if it names a range, and the other parameters.
+pub(super) fn split_scope(query: &str, caller: &Caller) -> Result<(Option<CutScope>, String), Problem> {
+    let (range, others): (Vec<&str>, Vec<&str>) =
+        query.split('&').partition(|pair| matches!(pair.split('=').next(), Some("prefix" | "start" | "end")));
+    let range = (!range.is_empty()).then(|| ScanQuery::parse(Some(&range.join("&")))).transpose()?;
+    let user = || caller.fingerprint().unwrap_or_default();
+    Ok((range.map(|range| CutScope { account: caller.account_id(), user: user(), scan: range.rest }), others.join("&")))
+}
+
+pub(super) fn create(scope: Option<CutScope>, query: Option<&str>, deadline: Instant) -> Result<CutRequest, Problem> {
     let [ttl, hold, mark] = parameters(query, ["ttl", "hold", "mark"])?;
     let kind = if flag("mark", mark)? { CutKind::Marked } else { CutKind::Plain };
-    let ttl = duration_up_to("ttl", ttl, MAX_CUT_TTL)?.unwrap_or(DEFAULT_TTL);
-    let hold = duration_up_to("hold", hold, MAX_HOLD)?;
-    Ok(CutRequest { kind, hold: hold.unwrap_or(DEFAULT_HOLD), is_default_hold: hold.is_none(), ttl, deadline })
+    if scope.is_some() && kind != CutKind::Plain {
+        return Err(malformed("a cut of a range takes no `mark`"));
+    }
+    let ttl = time_to_live(scope.as_ref(), ttl)?;
+    let hold = duration_up_to("hold", hold, if scope.is_some() { MAX_RANGE_HOLD } else { MAX_HOLD })?;
+    Ok(CutRequest { scope, kind, hold: hold.unwrap_or(DEFAULT_HOLD), is_default_hold: hold.is_none(), ttl, deadline })
 }
 
 pub(super) fn mark(query: Option<&str>, deadline: Instant) -> Result<CutRequest, Problem> {
     let [hold] = parameters(query, ["hold"])?;
     let is_default_hold = hold.is_none();
     let hold = duration_up_to("hold", hold, MAX_HOLD)?.unwrap_or(DEFAULT_HOLD);
-    Ok(CutRequest { kind: CutKind::MarkOnly, hold, is_default_hold, ttl: DEFAULT_TTL, deadline })
+    Ok(CutRequest { scope: None, kind: CutKind::MarkOnly, hold, is_default_hold, ttl: DEFAULT_TTL, deadline })
 }
 
-pub(super) fn page(cut: &str, query: Option<&str>, deadline: Instant) -> Result<CutPageRequest, Problem> {
-    let (id, [cursor, limit]) = (id(cut)?, parameters(query, ["cursor", "limit"])?);
+pub(super) fn page(
+    cut: &str,
+    scope: Option<CutScope>,
+    query: Option<&str>,
+    deadline: Instant,
+) -> Result<CutPageRequest, Problem> {
+    let (id, [cursor, limit, keys_only]) = (id(cut)?, parameters(query, ["cursor", "limit", "keys_only"])?);
     let token = URL_SAFE_NO_PAD.decode(required("cursor", cursor)?).unwrap_or_default();
     let cursor = CutCursor::from_token(id, &token)
         .ok_or_else(|| malformed("the query parameter `cursor` is corrupt, or does not belong to this cut"))?;
-    Ok(CutPageRequest { cursor, limit: limit.map_or(Ok(MAX_PAGE_ROWS), |text| parse_limit(&text))?, deadline })
+    let limit = limit.map_or(Ok(MAX_PAGE_ROWS), |text| parse_limit(&text))?;
+    Ok(CutPageRequest { scope, cursor, limit, keys_only: flag("keys_only", keys_only)?, deadline })
 }
 
-pub(super) fn renew(cut: &str, query: Option<&str>) -> Result<CutAction, Problem> {
+pub(super) fn renew(cut: &str, scope: Option<&CutScope>, query: Option<&str>) -> Result<CutAction, Problem> {
     let [ttl] = parameters(query, ["ttl"])?;
-    let ttl = duration_up_to("ttl", ttl, MAX_CUT_TTL)?.unwrap_or(DEFAULT_TTL);
+    let ttl = time_to_live(scope, ttl)?;
     Ok(CutAction::Renew { id: id(cut)?, ttl_ms: ttl.as_millis() as u32 })
+}
+
+fn time_to_live(scope: Option<&CutScope>, value: Option<String>) -> Result<Duration, Problem> {
+    let (default, max) = if scope.is_some() { (RANGE_TTL, MAX_RANGE_TTL) } else { (DEFAULT_TTL, MAX_CUT_TTL) };
+    Ok(duration_up_to("ttl", value, max)?.unwrap_or(default))
 }
 
 pub(super) fn last_backup(query: Option<&str>) -> Result<CutAction, Problem> {

@@ -1,8 +1,8 @@
-//! The OpenAPI description of the routes for backup and restore.
+//! The OpenAPI description of the routes for cuts, backup and restore.
 
 use super::parts::{Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
 use super::scan::page_content;
-use scatter_protocol::cut::MAX_CUTS;
+use scatter_protocol::cut::{MAX_ACCOUNT_CUTS, MAX_CUTS};
 use scatter_protocol::scan::MAX_PAGE_ROWS;
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ pub(super) fn paths() -> [(String, Value); 8] {
         "parameters": [id],
         "get": read(),
         "put": renew(),
-        "delete": operation("freeCut", "Frees a cut", Vec::new(), DONE),
+        "delete": operation("freeCut", "Frees a cut", with_range(Vec::new()), DONE),
     });
     [
         ("/v1/cuts", json!({ "post": create() })),
@@ -40,9 +40,14 @@ fn create() -> Value {
     let mark = optional("mark", "With true, the cut's version is a mark.", json!({ "type": "boolean" }));
     let headers = &["Cache-Control", "X-Content-Type-Options", "Location"];
     let created = Reply { status: 201, description: "The cut.", required_headers: headers, ..DONE };
-    let parameters = vec![ttl(), hold(), mark];
-    let mut create = operation("createCut", "Takes a linearizable snapshot of all keys", parameters, created);
-    create["description"] = format!("If {MAX_CUTS} cuts are open, the request fails with 429 and lists them.").into();
+    let parameters = with_range(vec![ttl(), hold(), mark]);
+    let mut create =
+        operation("createCut", "Takes a linearizable snapshot of all keys, or of a range", parameters, created);
+    create["description"] = format!(
+        "A cut of a range needs only permission to read that range. The request fails with 429 if {MAX_CUTS} cuts of \
+         all keys are open, or for a range, if the user has {MAX_ACCOUNT_CUTS} open cuts."
+    )
+    .into();
     create["responses"]["201"]["content"] =
         json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Cut" } } });
     create
@@ -80,6 +85,7 @@ fn read() -> Value {
     let parameters = vec![
         required("cursor", "The cursor of a part, or the cursor from the previous page.", json!({ "type": "string" })),
         optional("limit", "The maximum number of keys in the page.", limit),
+        optional("keys_only", "Omits the values.", json!({ "type": "boolean", "default": false })),
     ];
     let page = Reply {
         status: 200,
@@ -88,14 +94,14 @@ fn read() -> Value {
         required_headers: &["Cache-Control", "X-Content-Type-Options", "Scatter-Keys"],
         optional_headers: &["Scatter-Cursor", "Scatter-End"],
     };
-    let mut read = operation("readCut", "Reads a page of a cut", parameters, page);
+    let mut read = operation("readCut", "Reads a page of a cut", with_range(parameters), page);
     read["responses"]["200"]["content"] = page_content("One Row per line. The cursor is only in Scatter-Cursor.");
     read["responses"]["410"] = problem(410, "No node has this part of the cut any more.").document();
     read
 }
 
 fn renew() -> Value {
-    let mut renew = operation("renewCut", "Restarts the time to live of a cut", vec![ttl()], DONE);
+    let mut renew = operation("renewCut", "Restarts the time to live of a cut", with_range(vec![ttl()]), DONE);
     renew["responses"]["410"] = problem(410, "No node has a part of the cut any more.").document();
     renew
 }
@@ -148,16 +154,31 @@ fn required(name: &str, description: &str, schema: Value) -> Value {
     json!({ "name": name, "in": "query", "required": true, "description": description, "schema": schema })
 }
 
+/// Adds the parameters that name the range of a cut.
+fn with_range(mut parameters: Vec<Value>) -> Vec<Value> {
+    let range = [
+        ("prefix", "Limits the cut to the keys with this prefix, which may be empty. Repeat it in every request."),
+        ("start", "The inclusive start of the cut's range, as in a scan. Repeat it in every request."),
+        ("end", "The exclusive end of the cut's range, as in a scan. Repeat it in every request."),
+    ];
+    parameters.extend(range.map(|(name, description)| optional(name, description, json!({ "type": "string" }))));
+    parameters
+}
+
 fn hold() -> Value {
     optional(
         "hold",
-        "The longest pause of writes: at most 2s. The default is 250ms, or more across sites.",
+        "The longest pause of writes: at most 2s, or 1s for a range. The default is 250ms, or more across sites.",
         duration_schema(),
     )
 }
 
 fn ttl() -> Value {
-    optional("ttl", "How long the nodes keep the cut: 1h by default, at most 24h.", duration_schema())
+    optional(
+        "ttl",
+        "How long the nodes keep the cut: 1h by default and at most 24h, or 5m and 1h for a range.",
+        duration_schema(),
+    )
 }
 
 fn unsigned() -> Value {
@@ -172,7 +193,7 @@ pub(super) fn schemas() -> [(&'static str, Value); 3] {
         "required": ["id", "version", "time", "ttl_ms", "cluster", "parts"],
         "properties": {
             "id": text("The ID of the cut."),
-            "version": number("An upper bound on all versions that were assigned before the cut."),
+            "version": number("An upper bound on all versions that its groups assigned before the cut."),
             "time": { "type": "string", "format": "date-time", "description": "The time by the server's clock." },
             "mark": {
                 "type": "boolean",
@@ -186,13 +207,13 @@ pub(super) fn schemas() -> [(&'static str, Value); 3] {
     });
     let part = json!({
         "type": "object",
-        "required": ["cursor", "start", "end", "keys", "bytes"],
+        "required": ["cursor", "start", "end"],
         "properties": {
             "cursor": text("The cursor of the first page."),
             "start": text("The inclusive start on the ring, in hexadecimal."),
             "end": { "type": ["string", "null"], "description": "The exclusive end, or null for the end of the ring." },
-            "keys": number("The estimated number of keys."),
-            "bytes": number("The estimated size of the keys and values."),
+            "keys": number("The estimated number of keys. Absent in a cut of a range."),
+            "bytes": number("The estimated size of the keys and values. Absent in a cut of a range."),
         },
     });
     let shared = ["version", "mark", "time", "cluster"];

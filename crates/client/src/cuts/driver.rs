@@ -22,13 +22,13 @@ pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The I/O layer of one cut or sweep.
 pub(super) struct Driver {
     shared: Arc<Shared>,
-    /// Clean-up calls keep the driver alive, so the permit also limits them.
-    _permit: InFlightPermit,
+    /// Clean-up calls keep the driver alive, so the permits also limit them.
+    _permits: Vec<InFlightPermit>,
 }
 
 impl Driver {
-    pub(super) fn new(shared: Arc<Shared>, permit: InFlightPermit) -> Arc<Self> {
-        Arc::new(Self { shared, _permit: permit })
+    pub(super) fn new(shared: Arc<Shared>, permits: Vec<InFlightPermit>) -> Arc<Self> {
+        Arc::new(Self { shared, _permits: permits })
     }
 
     /// Runs `protocol` to its result. All calls are concurrent, because writes are paused until the last one arrives.
@@ -90,7 +90,7 @@ impl Driver {
         let Some(group) = self.shared.cache.view().owner(&command.at).map(|route| route.group) else {
             return CutError::Other(reason);
         };
-        match (&command.action, reason) {
+        match (command.action.step(), reason) {
             // This cut's own interrupted attempts have used up the leader's budget for pauses.
             (CutAction::Probe { id } | CutAction::ProbeMark { id, .. }, Reason::Overloaded { .. })
                 if id.attempt > 0 =>
@@ -131,7 +131,7 @@ impl Work for CommandWork<'_> {
     }
 
     fn wire_version(&self) -> u16 {
-        if matches!(self.0.action, CutAction::CheckContinuity { .. }) { 12 } else { 0 }
+        if matches!(self.0.action, CutAction::CheckContinuity { .. } | CutAction::InRange { .. }) { 12 } else { 0 }
     }
 
     fn sent(&mut self) {}

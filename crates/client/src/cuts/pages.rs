@@ -9,7 +9,7 @@ use crate::survey::Survey;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use scatter_protocol::admission::Limiter;
-use scatter_protocol::cut::{CutCursor, CutId, GroupMark, MissingView, PageSources};
+use scatter_protocol::cut::{CutCursor, CutId, CutScope, GroupMark, MissingView, PageSources};
 use scatter_protocol::scan::{Page, PageLimits};
 use scatter_protocol::types::NodeId;
 use scatter_wire::dial::timeout::within;
@@ -61,9 +61,16 @@ enum Miss {
 }
 
 impl Client {
-    /// Reads the page at `cursor`, with at most `rows` rows. Asks the cursor's nodes in turn until the timeout.
+    /// Reads the page at `cursor`. A range cut needs its `scope`. Asks the cursor's nodes in turn until the
+    /// timeout.
     #[doc(hidden)]
-    pub async fn cut_page(&self, cursor: &CutCursor, rows: u32, timeout: Option<Duration>) -> Result<Page, CutError> {
+    pub async fn cut_page(
+        &self,
+        scope: Option<&CutScope>,
+        cursor: &CutCursor,
+        limits: PageLimits,
+        timeout: Option<Duration>,
+    ) -> Result<Page, CutError> {
         let _permit = self.admit_read().map_err(|error| CutError::Other(error.reason))?;
         let (nodes, failed) = (&self.shared.nodes, &self.shared.cuts.failed_sources);
         let deadline = self.deadline(timeout);
@@ -90,7 +97,7 @@ impl Client {
             }
             asked.push(node);
             let limit = (ATTEMPT_TIMEOUT * (round + 1)).min(share).min(left());
-            let answer = tokio::time::timeout_at(deadline, self.ask_for_page(node, cursor, rows, limit)).await;
+            let answer = tokio::time::timeout_at(deadline, self.ask_for_page(node, scope, cursor, limits, limit)).await;
             failed.record(node, !matches!(answer, Ok(Ok(_))));
             let is_gone = match answer {
                 Ok(Ok(page)) => return Ok(page),
@@ -109,35 +116,55 @@ impl Client {
 
     /// Returns true if every node answers that it has no view of the cut. Views outlive groups and memberships, so the
     /// members of one group are asked first only because they usually make the survey unnecessary.
-    pub(super) async fn is_cut_gone(&self, id: CutId, marks: &[GroupMark], deadline: Instant) -> bool {
+    pub(super) async fn is_cut_gone(
+        &self,
+        scope: Option<&CutScope>,
+        id: CutId,
+        marks: &[GroupMark],
+        deadline: Instant,
+    ) -> bool {
         // The three rounds below take one exchange each.
         let limit = ATTEMPT_TIMEOUT.max(3 * self.timeout_for_all_nodes(Duration::ZERO));
         let limit = limit.min(deadline.saturating_duration_since(Instant::now()) / 2);
         let is_gone = async {
-            if !self.all_lack_cut(marks.first().map(|mark| mark.members.clone()).unwrap_or_default(), id, limit).await {
+            let members = marks.first().map(|mark| mark.members.clone()).unwrap_or_default();
+            if !self.all_lack_cut(members, scope, id, limit).await {
                 return false;
             }
             let Survey { descriptions, unreached, incomplete, .. } = self.survey(limit).await;
             let nodes = descriptions.into_keys().collect();
-            !incomplete && unreached.is_empty() && self.all_lack_cut(nodes, id, limit).await
+            !incomplete && unreached.is_empty() && self.all_lack_cut(nodes, scope, id, limit).await
         };
         tokio::time::timeout(limit, is_gone).await.unwrap_or(false)
     }
 
-    async fn all_lack_cut(&self, nodes: Vec<NodeId>, id: CutId, limit: Duration) -> bool {
+    async fn all_lack_cut(&self, nodes: Vec<NodeId>, scope: Option<&CutScope>, id: CutId, limit: Duration) -> bool {
         let lacks_cut = |node| async move {
-            matches!(self.ask_for_page(node, &CutCursor::inquiry(id, node), 1, limit).await, Err(Miss::Gone))
+            let (cursor, limits) = (CutCursor::inquiry(id, node), PageLimits { rows: 1, ..PageLimits::default() });
+            matches!(self.ask_for_page(node, scope, &cursor, limits, limit).await, Err(Miss::Gone))
         };
         stream::iter(nodes).map(lacks_cut).buffer_unordered(MAX_CONCURRENT_INQUIRIES).all(std::future::ready).await
     }
 
-    async fn ask_for_page(&self, node: NodeId, cursor: &CutCursor, rows: u32, limit: Duration) -> Result<Page, Miss> {
+    async fn ask_for_page(
+        &self,
+        node: NodeId,
+        scope: Option<&CutScope>,
+        cursor: &CutCursor,
+        limits: PageLimits,
+        limit: Duration,
+    ) -> Result<Page, Miss> {
         let unreachable = |text: String| Miss::Failed(Reason::Unreachable(text));
         let nodes = &self.shared.nodes;
         let connected = within(|| nodes.connect_timeout(node, limit), nodes.connect_bulk(node)).await;
         let connection = connected.map_err(|_| Miss::Silent)?.map_err(|error| unreachable(error.to_string()))?;
-        let limits = PageLimits { rows, ..PageLimits::default() };
-        let body = ClientBody::CutPage { cursor: Box::new(cursor.clone()), limits };
+        let cursor = Box::new(cursor.clone());
+        let body = match scope {
+            None => ClientBody::CutPage { cursor, limits },
+            // An older node has no range cuts, and would close the connection.
+            Some(_) if connection.version() < 12 => return Err(Miss::Gone),
+            Some(scope) => ClientBody::RangeCutPage { scope: Box::new(scope.clone()), cursor, limits },
+        };
         let call = connection.call(body, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX), NO_FLOW);
         let reply =
             call.map_err(|error| unreachable(error.to_string()))?.within(limit).await.map_err(|_| Miss::Silent)?;

@@ -2,9 +2,10 @@
 
 use super::{LONG_TIMEOUT, config, start};
 use crate::fake::{Cluster, GROUP, NEIGHBOUR, Neighbour};
-use futures::FutureExt as _;
-use scatter_client::{Client, CutError, NodeId, Position, Reason};
+use futures::{FutureExt as _, TryStreamExt as _};
+use scatter_client::{Client, CutError, NodeId, Position, Reason, Scan, ScanOptions};
 use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutId, CutKind, CutOutcome, MissingView};
+use scatter_protocol::scan::PageLimits;
 use scatter_protocol::types::Slot;
 use scatter_wire::Refusal;
 use std::time::Duration;
@@ -20,7 +21,15 @@ async fn take(client: &Client, timeout: Option<Duration>) -> Result<Cut, CutErro
 async fn read(client: &Client, nodes: &[u64], timeout: Option<Duration>) -> Result<u64, CutError> {
     let nodes = nodes.iter().copied().map(NodeId).collect();
     let cursor = CutCursor { id: ID, group: GROUP, slot: Slot(9), nodes, from: Position::first(), to: None };
-    Ok(client.cut_page(&cursor, 10, timeout).await?.rows.iter().next().expect("a row").version.0)
+    Ok(client
+        .cut_page(None, &cursor, PageLimits::default(), timeout)
+        .await?
+        .rows
+        .iter()
+        .next()
+        .expect("a row")
+        .version
+        .0)
 }
 
 async fn until(condition: impl Fn() -> bool) {
@@ -33,7 +42,7 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 fn frees(cluster: &Cluster) -> usize {
-    cluster.cuts.lock().actions.iter().filter(|action| matches!(action, CutAction::Free { .. })).count()
+    cluster.cuts.lock().actions.iter().filter(|action| matches!(action.step(), CutAction::Free { .. })).count()
 }
 
 #[tokio::test]
@@ -124,4 +133,17 @@ async fn part_is_lost_only_if_no_node_can_have_it() {
     cluster.run_node(NodeId(4), &address).await;
     cluster.add_non_member(4, &address);
     assert_eq!(read(&client, &[1, 3], None).await, Err(CutError::Lost), "node 4 has replaced node 3");
+}
+
+#[tokio::test]
+async fn snapshot_is_freed_at_its_end_and_when_it_is_dropped() {
+    let (cluster, client) = start().await;
+    let snapshot = || client.scan_snapshot(Scan::all(), ScanOptions::default());
+    let pages: Vec<_> = snapshot().try_collect().await.expect("all pages");
+    assert_eq!((pages.len(), frees(&cluster)), (1, 1));
+    snapshot().try_next().await.expect("no error").expect("a page");
+    until(|| frees(&cluster) == 2).await;
+    assert!(cluster.cuts.lock().actions.iter().all(|action| action.scope().is_some()));
+    cluster.cuts.lock().pins.push_back(CutOutcome::TooManyCuts { open: Vec::new() });
+    assert_eq!(snapshot().try_next().await, Err(CutError::TooManySnapshots));
 }

@@ -39,10 +39,12 @@ impl Cluster {
         };
         let mut cuts = self.cuts.lock();
         cuts.actions.push(action.clone());
-        let outcome = match (cuts.refusal.clone(), action) {
+        let outcome = match (cuts.refusal.clone(), action.step()) {
             (Some(refusal), _) => return self.reject(refusal),
             (None, CutAction::Hold { .. }) => CutOutcome::Held { mark, committed: Vec::new(), writers: Vec::new() },
-            (None, CutAction::Pin { .. }) => cuts.pins.pop_front().unwrap_or(CutOutcome::Done { mark }),
+            (None, CutAction::Pin { .. } | CutAction::PinAlone { .. }) => {
+                cuts.pins.pop_front().unwrap_or(CutOutcome::Done { mark })
+            }
             (None, _) => CutOutcome::Done { mark },
         };
         ReplyBody::Cut { outcome: Box::new(outcome) }
