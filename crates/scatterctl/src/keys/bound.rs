@@ -41,17 +41,20 @@ pub(super) async fn after_sessions(remote: &Remote, page: Vec<Row>) -> Result<Ve
         Failure::new(it.exit, format!("cannot read the keys of sessions (see --skip-session-keys): {}", it.text))
     })?;
     let mut current = Rows::from_iter(listings.into_iter().flatten());
-    let mut after_session = |row: Row| {
+    let mut reread = |row: Row| {
         if row.session.is_none() {
             return Ok(Some(row));
         }
-        let Some(row) = current.remove(&row.key()?) else { return Ok(None) };
-        let on_end =
-            row.session.as_ref().map(|_| parse_on_end(row.on_end.as_deref().unwrap_or_default())).transpose()?;
-        let ttl_ms = row.ttl_ms.or(on_end.and_then(OnEnd::ttl_ms)).map(|ttl_ms| ttl_ms.min(MAX_TTL_MS));
-        Ok(is_backed_up(on_end).then_some(Row { ttl_ms, ..row }))
+        current.remove(&row.key()?).map_or(Ok(None), after_session)
     };
-    page.into_iter().filter_map(|row| after_session(row).transpose()).collect::<Result<_, _>>().map_err(invalid_row)
+    page.into_iter().filter_map(|row| reread(row).transpose()).collect::<Result<_, _>>().map_err(invalid_row)
+}
+
+/// Returns what the end of its session would leave of a row from a watch or a snapshot.
+pub(super) fn after_session(row: Row) -> Result<Option<Row>, String> {
+    let on_end = row.session.as_ref().map(|_| parse_on_end(row.on_end.as_deref().unwrap_or_default())).transpose()?;
+    let ttl_ms = row.ttl_ms.or(on_end.and_then(OnEnd::ttl_ms)).map(|ttl_ms| ttl_ms.min(MAX_TTL_MS));
+    Ok(is_backed_up(on_end).then_some(Row { ttl_ms, ..row }))
 }
 
 /// Returns true if one watch can cover the keys from `first` up to and including `last`.

@@ -45,7 +45,7 @@ impl Server {
 
     async fn export(&self, keys: &str) -> String {
         self.page(keys, None);
-        self.expect(0, &["export"], "").await.0
+        self.expect(0, &["export", "--no-snapshot"], "").await.0
     }
 }
 
@@ -58,7 +58,9 @@ async fn bulk_commands_survive_rate_limits_and_empty_pages() {
         server.reject(429, "0", 7);
         server.page("a", Some("c2"));
     };
-    for (line, expected) in [(&["export"][..], server.export("a").await), (&["scan", "--keys-only"], "a\n".into())] {
+    for (line, expected) in
+        [(&["export", "--no-snapshot"][..], server.export("a").await), (&["scan", "--keys-only"], "a\n".into())]
+    {
         listing();
         server.page("", None);
         assert_eq!(server.expect(0, line, "").await.0, expected);
@@ -116,7 +118,7 @@ async fn an_export_has_what_the_end_of_the_sessions_would_leave() {
     scan();
     let events = format!("event: reset\ndata: {{}}\n\nevent: changes\ndata: {changes}\n\nevent: live\ndata: {{}}\n\n");
     server.next_raw(200, &[("content-type", "text/event-stream")], events);
-    let (lines, log) = server.expect(0, &["export"], "").await;
+    let (lines, log) = server.expect(0, &["export", "--no-snapshot"], "").await;
     let rows = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
     assert_eq!(
         Value::from_iter(rows.map(|row| json!([row["key"], row["value"], row["ttl_ms"]]))),
@@ -129,10 +131,48 @@ async fn an_export_has_what_the_end_of_the_sessions_would_leave() {
     );
     assert!(!lines.contains("session") && log.starts_with("skipped 2 keys that the end of a session deletes"), "{log}");
     scan();
-    let (_, log) = server.expect(0, &["export", "--skip-session-keys"], "").await;
+    let (_, log) = server.expect(0, &["export", "--no-snapshot", "--skip-session-keys"], "").await;
     assert_eq!(log, "skipped 5 keys with a session\nexported 1 key\n");
     server.page("a", None);
-    assert_eq!(server.expect(0, &["export"], "").await.1, "exported 1 key\n");
+    assert_eq!(server.expect(0, &["export", "--no-snapshot"], "").await.1, "exported 1 key\n");
+}
+
+#[tokio::test]
+async fn export_reads_a_snapshot_and_frees_it_even_after_a_failure() {
+    let server = Server::start().await;
+    let begin = || {
+        server.seen.lock().clear();
+        server.next(201, "", json!({ "id": "c", "parts": [{ "cursor": "p1" }, { "cursor": "p2" }] }).to_string());
+    };
+    let page = |rows: Value, cursor: Option<&str>| {
+        let headers = [("scatter-keys", "1"), ("content-type", "application/json")];
+        server.next_raw(200, &headers, json!({ "keys": rows, "cursor": cursor }).to_string());
+    };
+    let bound = |key: &str, on_end: &str| json!([{ "key": key, "value": "v", "session": "1", "on_end": on_end }]);
+    let requests = || Vec::from_iter(server.seen.lock().iter().map(|seen| format!("{} {}", seen.0, seen.1)));
+    begin();
+    page(bound("kept", "keep"), Some("more"));
+    page(bound("lock", "delete"), None);
+    page(bound("timed", "5ms"), None);
+    server.next(204, "", "");
+    let (lines, log) = server.expect(0, &["export"], "").await;
+    let rows = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    let rows = Value::from_iter(rows.map(|row| json!([row["key"], row["ttl_ms"]])));
+    assert_eq!(rows, json!([["kept", null], ["timed", 5]]));
+    assert_eq!(log, "skipped 1 key that the end of a session deletes\nexported 2 keys\n");
+    let reads = ["p1", "more", "p2"].map(|cursor| format!("GET /v1/cuts/c?prefix=&cursor={cursor}"));
+    assert_eq!(requests()[1..4], reads);
+    assert_eq!(requests()[4..], ["DELETE /v1/cuts/c?prefix="]);
+
+    begin();
+    server.next(403, "", PROBLEM);
+    server.next(204, "", "");
+    server.expect(8, &["export", "a"], "").await;
+    assert_eq!(requests()[2..], ["DELETE /v1/cuts/c?prefix=a"]);
+
+    server.next(503, "", r#"{"type":"urn:scatter:problem:upgrade-incomplete","detail":"D"}"#);
+    let failed = server.run(&["export"], b"").await;
+    assert!(!failed.status.success() && text(&failed.stderr).contains("--no-snapshot"), "{failed:?}");
 }
 
 #[tokio::test]
@@ -182,7 +222,7 @@ async fn the_output_of_a_failed_export_or_scan_shows_the_failure() {
         server.expect(8, line, "").await.0.lines().last().expect("a line").to_owned()
     };
     for keys in ["", "ab"] {
-        assert!(serde_json::from_str::<Value>(&last_line(keys, &["export"]).await).is_err());
+        assert!(serde_json::from_str::<Value>(&last_line(keys, &["export", "--no-snapshot"]).await).is_err());
         assert!(last_line(keys, &["scan", "--all"]).await.starts_with("(incomplete"));
         assert!(last_line(keys, &["scan", "--all", "-o", "json"]).await.ends_with(r#"],"cursor":"c1"}"#));
     }
@@ -198,10 +238,10 @@ async fn an_export_file_is_private_follows_links_and_resumes() {
         symlink(target, path(link)).expect("a link");
     }
     let link = path("link");
-    let resume = ["export", "--file", link.to_str().expect("UTF-8"), "--resume"];
+    let resume = ["export", "--no-snapshot", "--file", link.to_str().expect("UTF-8"), "--resume"];
     for (before, after) in [("", "abc"), ("a", "bc"), ("abc", "")] {
         server.page(before, Some("c1"));
-        server.expect(1, &resume[..3], "").await;
+        server.expect(1, &resume[..4], "").await;
         assert_eq!([mode(&path("out.partial")), mode(&path("out.partial.resume"))], [0o600; 2]);
         server.page(after, None);
         server.expect(0, &resume, "").await;

@@ -270,12 +270,13 @@ fn interrupted_import_and_export_resume() {
     assert_eq!(get_with_retries(gateway, "k/0000"), Some(b"since".to_vec()), "--resume must skip imported keys");
 
     // Limit the file size to about one and a half scan pages, so that the export fails partway.
-    let limited = format!("trap '' XFSZ; ulimit -f 1800; exec \"$0\" export --file out --gateway http://{node}");
+    let export = "export --no-snapshot --file out";
+    let limited = format!("trap '' XFSZ; ulimit -f 1800; exec \"$0\" {export} --gateway http://{node}");
     let cut = Command::new("bash").arg("-c").arg(limited).arg(programs::path("scatterctl")).current_dir(dir).output();
     assert!(expect_exit(cut.expect("the program starts"), 1).contains("continue with --resume"));
     assert!(!dir.join("out").exists());
-    assert!(run(node, "export k/ --file out --resume", 1).contains("belongs to a different"));
-    assert_eq!(run(node, "export --file out --resume", 0), "exported 2200 keys into out\n");
+    assert!(run(node, &format!("{export} k/ --resume"), 1).contains("belongs to a different"));
+    assert_eq!(run(node, &format!("{export} --resume"), 0), "exported 2200 keys into out\n");
     assert!(std::fs::read_to_string(dir.join("out")).expect("the export file exists") == run(node, "export", 0));
     assert!(["in.resume", "out.partial", "out.partial.resume"].iter().all(|name| !dir.join(name).exists()));
 }

@@ -216,10 +216,14 @@ impl Upgrade {
     /// use the gateway of the importing version.
     fn export_and_import(&self) {
         let gateway = self.current_gateway;
-        for (writer, reader, gateway) in [(RELEASED, CURRENT, gateway), (CURRENT, RELEASED, self.released_gateway.http)]
-        {
+        let refused = try_scatterctl(CURRENT, gateway, &["export", "fixed-"]);
+        assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("--no-snapshot"));
+        for (writer, options, reader, gateway) in [
+            (RELEASED, &[][..], CURRENT, gateway),
+            (CURRENT, &["--no-snapshot"][..], RELEASED, self.released_gateway.http),
+        ] {
             let file = self.cluster.dir().join(format!("export-{}", gateway.port())).display().to_string();
-            scatterctl(writer, gateway, &["export", "fixed-", "--file", &file]);
+            scatterctl(writer, gateway, &[&["export", "fixed-", "--file", file.as_str()][..], options].concat());
             scatterctl(writer, gateway, &["delete", "--prefix", "fixed-", "--yes"]);
             assert_eq!(get_with_retries(gateway, "fixed-0"), None);
             scatterctl(reader, gateway, &["import", &file]);
