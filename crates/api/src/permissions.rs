@@ -7,7 +7,7 @@ use crate::backend::{
 };
 use scatter_auth::{Keys, Permission, RequiresPermissions};
 use scatter_protocol::command::{Condition, Operation, Write};
-use scatter_protocol::cut::CutAction;
+use scatter_protocol::cut::{CutAction, CutScope};
 use scatter_protocol::ring::Key;
 use scatter_protocol::scan::Scan;
 use scatter_protocol::txn::{Action, Step, StepKind, Test, Transaction};
@@ -115,15 +115,15 @@ pub fn check_usage_permissions<E>(
 
 impl RequiresPermissions for CutRequest {
     fn check_permissions<E>(&self, check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { kind: _, hold: _, is_default_hold: _, ttl: _, deadline: _ } = self;
-        check_cut_permissions(check)
+        let Self { scope, kind: _, hold: _, is_default_hold: _, ttl: _, deadline: _ } = self;
+        check_cut_permissions(scope.as_ref(), check)
     }
 }
 
 impl RequiresPermissions for CutPageRequest {
     fn check_permissions<E>(&self, check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { cursor: _, limit: _, deadline: _ } = self;
-        check_cut_permissions(check)
+        let Self { scope, cursor: _, limit: _, keys_only: _, deadline: _ } = self;
+        check_cut_permissions(scope.as_ref(), check)
     }
 }
 
@@ -144,13 +144,21 @@ impl RequiresPermissions for SweepRequest {
             | CutAction::ProbeMark { .. }
             | CutAction::CheckContinuity { .. }
             | CutAction::Renew { .. }
-            | CutAction::Free { .. } => check_cut_permissions(check),
+            | CutAction::PinAlone { .. }
+            | CutAction::InRange { .. }
+            | CutAction::Free { .. } => check_cut_permissions(action.scope(), check),
         }
     }
 }
 
 /// Calls `check` for each permission that is required to take, read, renew or free a cut.
-pub(crate) fn check_cut_permissions<E>(mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+pub(crate) fn check_cut_permissions<E>(
+    scope: Option<&CutScope>,
+    mut check: impl FnMut(Permission<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    if let Some(scope) = scope {
+        return check(Permission::List(scope.scan.bounds().into()));
+    }
     check(Permission::Backup)?;
     check(Permission::List(Keys::All))
 }

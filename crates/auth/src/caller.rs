@@ -95,6 +95,10 @@ pub(crate) struct CallerInner {
     pub(crate) flow: OnceLock<u32>,
 }
 
+fn short_hash(bytes: &[u8]) -> u64 {
+    u64::from_be_bytes(token::hash(bytes).first_chunk().copied().unwrap_or_default())
+}
+
 impl std::fmt::Debug for Caller {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Caller").field(&self.name()).finish()
@@ -253,8 +257,20 @@ impl Caller {
             return None;
         }
         let (user, tenant) = (self.user().unwrap_or_default(), self.tenant().unwrap_or_default());
-        let hash = token::hash(&[&(user.len() as u64).to_be_bytes()[..], user.as_bytes(), tenant.as_bytes()].concat());
-        hash.first_chunk().copied().map(u64::from_be_bytes)
+        Some(short_hash(&[&(user.len() as u64).to_be_bytes()[..], user.as_bytes(), tenant.as_bytes()].concat()))
+    }
+
+    /// Returns the fingerprint of a user that this client acts for. No other client can obtain the same result.
+    #[must_use]
+    pub fn fingerprint_of(&self, user: u64) -> u64 {
+        short_hash([self.fingerprint().unwrap_or_default(), user].map(u64::to_be_bytes).as_flattened())
+    }
+
+    /// Returns a hash of [`Self::identity`] that, unlike [`Self::flow`], is the same at all servers.
+    #[must_use]
+    pub fn account_id(&self) -> u64 {
+        let (name, address) = self.identity();
+        short_hash(format!("{} {name}", address.map(|address| address.to_string()).unwrap_or_default()).as_bytes())
     }
 
     /// Returns the owner of this client's sessions: the [user](Self::user), or no bytes without one. A long name is

@@ -78,7 +78,6 @@ mod write_windows;
 
 pub use client::Client;
 pub use config::ClientConfig;
-#[doc(hidden)]
 pub use cuts::CutError;
 pub use error::{AdminError, ReadError, Reason, StartError, WriteError};
 pub use limits::MAX_WAITING;

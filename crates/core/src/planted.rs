@@ -752,6 +752,10 @@ bugs! {
     CutIncludesSealedRange => "cut-includes-sealed-range",
     CutOmitsWrappedSpan => "cut-omits-wrapped-span" in protocol,
     CutOmitsDecisions => "cut-omits-decisions" in protocol,
+    /// A range cut does not ask the groups outside its range for the decisions of its intents.
+    RangeCutIgnoresAnchors => "range-cut-ignores-anchors",
+    /// A forged cursor reads keys outside the range of its cut.
+    RangeCutTrustsCursor => "range-cut-trusts-cursor",
     /// A cut lacks a committed key that exists only as an intent.
     CutOmitsNewKey => "cut-omits-new-key",
     /// A cut applies the intent of a late copy of a `Prepare`.

@@ -387,7 +387,9 @@ impl Worker {
                 Job::Read(group, gate, key, waiter) => self.read(group, &gate, &key, waiter),
                 Job::LongPoll(job) => self.handle_long_poll(*job),
                 Job::Txn(job) => self.handle_txn_job(*job),
-                Job::CutView(request) => drop(request.reply.send(self.applier.cut_view(&request.cursor))),
+                Job::CutView(request) => {
+                    drop(request.reply.send(self.applier.cut_view(request.scope.as_ref(), &request.cursor)))
+                }
                 Job::Watch(job) => self.handle_watch_job(*job),
                 Job::Usage(job) => self.handle_usage_job(*job),
                 Job::Deposed(group) => self.on_deposed(group),

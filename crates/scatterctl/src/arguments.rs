@@ -292,7 +292,10 @@ pub(crate) struct Export {
     /// Leaves out all keys that are bound to a session [default: only those that end with it, such as locks]
     #[arg(long)]
     pub(crate) skip_session_keys: bool,
-    /// Resumes an interrupted export to --file
+    /// Reads each page at its own moment, as a weaker --consistency does [default: reads all keys at one moment]
+    #[arg(long)]
+    pub(crate) no_snapshot: bool,
+    /// Resumes an interrupted export to --file; without --no-snapshot, it starts again
     #[arg(long, requires = "file")]
     pub(crate) resume: bool,
     #[command(flatten)]

@@ -67,7 +67,7 @@ pub(crate) struct Row {
     created: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
-    /// Only the rows of watches have this field.
+    /// Only the rows of watches and cuts have this field.
     #[serde(skip_serializing)]
     on_end: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

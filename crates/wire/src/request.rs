@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use scatter_protocol::admission::Demand;
 use scatter_protocol::codec::{Decode, DecodeError, Encode};
 use scatter_protocol::command::Command;
-use scatter_protocol::cut::{CutCommand, CutCursor};
+use scatter_protocol::cut::{CutCommand, CutCursor, CutScope};
 use scatter_protocol::ops::RecoveryOrder;
 use scatter_protocol::ops::Side;
 use scatter_protocol::ring::{Key, MAX_POSITION_BYTES, Position};
@@ -116,6 +116,15 @@ pub enum ClientBody {
         /// The size limits of the page.
         limits: PageLimits,
     },
+    /// Like [`Self::CutPage`], for a range cut. It needs wire version 12.
+    RangeCutPage {
+        /// The scope with which the cut was taken.
+        scope: Box<CutScope>,
+        /// The start of the page.
+        cursor: Box<CutCursor>,
+        /// The size limits of the page.
+        limits: PageLimits,
+    },
     /// Waits at the leader (a long poll) for the changes of a key range.
     Watch {
         /// The range and the position in the group's history.
@@ -189,6 +198,7 @@ codec_enum!(ClientBody {
     21 => Usage { query },
     22 => Partitions { query },
     23 => FindRecord { query },
+    24 => RangeCutPage { scope, cursor, limits },
 });
 
 impl ClientBody {
@@ -215,6 +225,7 @@ impl ClientBody {
             | Self::Txn { .. }
             | Self::Cut { .. }
             | Self::CutPage { .. }
+            | Self::RangeCutPage { .. }
             | Self::Watch { .. }
             | Self::Subscribe { .. }
             | Self::WatchHistory { .. }

@@ -100,6 +100,7 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::Txn { .. }
         | ClientBody::Cut { .. }
         | ClientBody::CutPage { .. }
+        | ClientBody::RangeCutPage { .. }
         | ClientBody::Watch { .. }
         | ClientBody::Subscribe { .. }
         | ClientBody::WatchHistory { .. }

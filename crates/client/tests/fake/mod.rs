@@ -427,7 +427,7 @@ impl Cluster {
                 let path = if *consistency == Consistency::Linearizable { leader_source } else { ReadSource::Stale };
                 Some(self.value(id, key, path))
             }
-            ClientBody::CutPage { .. } => Some(self.cut_page(id)),
+            ClientBody::CutPage { .. } | ClientBody::RangeCutPage { .. } => Some(self.cut_page(id)),
             ClientBody::Cut { command } if self.leads(id) => Some(self.cut_command(command)),
             ClientBody::Cut { .. } => Some(self.reject(Refusal::NotLeader)),
             ClientBody::Txn { .. } if !self.leads(id) => Some(self.reject(Refusal::NotLeader)),

@@ -45,7 +45,7 @@ impl TracedWaiter {
             ClientBody::Scan { .. } | ClientBody::MemberScan { .. } => "scan",
             ClientBody::Wait { .. } | ClientBody::Leave { .. } => "wait",
             ClientBody::Txn { .. } => "txn",
-            ClientBody::Cut { .. } | ClientBody::CutPage { .. } => "cut",
+            ClientBody::Cut { .. } | ClientBody::CutPage { .. } | ClientBody::RangeCutPage { .. } => "cut",
             ClientBody::Watch { .. } | ClientBody::Subscribe { .. } | ClientBody::WatchHistory { .. } => "watch",
             ClientBody::Sessions { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
                 "sessions"

@@ -5,7 +5,7 @@ use scatter_auth::{AdminOperation, Caller, Keys, Permission, RequiresPermissions
 use scatter_core::check::CheckStep;
 use scatter_core::codec::Decode as _;
 use scatter_core::command::Command;
-use scatter_core::cut::CutAction;
+use scatter_core::cut::{CutAction, CutScope};
 use scatter_core::ring::Key;
 use scatter_core::scan::Scan;
 use scatter_core::session::SessionCommand;
@@ -45,6 +45,23 @@ pub(super) fn limit_purpose(body: &mut ClientBody, caller: &Caller) {
     }
 }
 
+/// Ties the scope of a range cut to its sender. Only a sender with the permissions for cuts of the whole ring, such as
+/// a gateway, is trusted to name users and accounts. All users of any other sender share that sender's limits.
+pub(super) fn bind_cut_scope(body: &mut ClientBody, caller: &Caller) {
+    let scope: &mut CutScope = match body {
+        ClientBody::Traced { request } => return bind_cut_scope(&mut request.body, caller),
+        ClientBody::RangeCutPage { scope, .. } => scope,
+        ClientBody::Cut { command } => match &mut command.action {
+            CutAction::InRange { scope, .. } => scope,
+            _ => return,
+        },
+        _ => return,
+    };
+    if !CUT_PERMISSIONS.into_iter().all(|permission| caller.may(permission)) {
+        (scope.account, scope.user) = (caller.account_id(), caller.fingerprint_of(scope.user));
+    }
+}
+
 fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
     match body {
         ClientBody::Read { key, consistency: _ } | ClientBody::MemberRead { key } => {
@@ -68,6 +85,8 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
         }
         ClientBody::Cut { command } => match command.action {
             CutAction::RaiseFloor { .. } => need(Permission::Restore),
+            // The position may lie outside the range, at the anchor of an intent.
+            CutAction::InRange { ref scope, .. } => need(Permission::List(scope.scan.bounds().into())),
             // Only a range of several partitions includes positions that are not keys.
             CutAction::RaiseRevision { to } => match (command.at.key(), is_far_ahead(to)) {
                 (Some(key), false) => need(Permission::Read(key.bytes())),
@@ -87,6 +106,7 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             | CutAction::Probe { .. }
             | CutAction::Hold { .. }
             | CutAction::Pin { .. }
+            | CutAction::PinAlone { .. }
             | CutAction::ProbeMark { .. }
             | CutAction::CheckContinuity { .. }
             | CutAction::Mark { .. }
@@ -94,6 +114,7 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             | CutAction::Free { .. } => CUT_PERMISSIONS.into_iter().try_for_each(need),
         },
         ClientBody::CutPage { cursor: _, limits: _ } => CUT_PERMISSIONS.into_iter().try_for_each(need),
+        ClientBody::RangeCutPage { scope, cursor: _, limits: _ } => need(Permission::List(scope.scan.bounds().into())),
         // Any client whose certificate has a role may see routing data, including range boundaries, and may cancel long
         // polls. Poll IDs are random, so a client cannot guess the ID of another client's poll.
         ClientBody::Describe | ClientBody::Locate { position: _ } | ClientBody::Leave { waiter: _ } => {

@@ -5,7 +5,7 @@
 //! its value from memory and waits until earlier values have been sent. Small replies bypass the window.
 
 use super::clients::Clients;
-use super::permissions::limit_purpose;
+use super::permissions::{bind_cut_scope, limit_purpose};
 use super::{PeerPortRequest, TransportConfig, TransportMetrics};
 use crate::driver::events::plain_lock_wait;
 use crate::requests::admission::Origin;
@@ -374,6 +374,7 @@ impl Client {
                 continue;
             }
             limit_purpose(&mut request.body, caller);
+            bind_cut_scope(&mut request.body, caller);
             match caller.authorize(PeerPortRequest(request)) {
                 Ok(request) => batch.push(IncomingRequest { request, responder }),
                 Err(refusal) => {
@@ -409,6 +410,7 @@ impl Client {
             ClientBody::Scan { .. }
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
+            | ClientBody::RangeCutPage { .. }
             | ClientBody::Partitions { .. }
             | ClientBody::Sessions { .. } => responder.reserved = Some(self.pages.clone().try_acquire_owned()?),
             ClientBody::Txn { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
@@ -465,6 +467,7 @@ fn weight(request: &ClientRequest) -> usize {
             | ClientBody::Scan { .. }
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
+            | ClientBody::RangeCutPage { .. }
             | ClientBody::Subscribe { .. }
             | ClientBody::Sessions { .. }
             | ClientBody::Leave { .. } => 0,

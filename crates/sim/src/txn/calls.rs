@@ -9,7 +9,7 @@ use crate::transport::Packet;
 use crate::world::{Event, World};
 use bytes::Bytes;
 use scatter_core::command::Outcome;
-use scatter_core::cut::{CutCursor, CutOutcome, MissingView};
+use scatter_core::cut::{CutCursor, CutOutcome, CutScope, MissingView};
 use scatter_core::group::ValueRead;
 use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::{Key, Position};
@@ -41,7 +41,7 @@ pub enum Request {
     /// Wait for a key to change.
     Poll(Ask),
     /// Read a page of a cut at this node.
-    CutPage(NodeId, CutCursor, PageLimits),
+    CutPage(NodeId, Option<CutScope>, CutCursor, PageLimits),
     /// Poll for a watch.
     Watch(Box<Poll>),
 }

@@ -160,6 +160,16 @@ impl Oracle {
         require(87, matching.version <= version, || format!("a cut has version {version} after {}", matching.version))
     }
 
+    /// I86: a range cut equals the reference's keys in `scan` at one of `moments`.
+    pub(super) fn check_range_cut(&self, moments: RangeInclusive<usize>, rows: &Rows, scan: &Scan) -> CheckResult {
+        let bare = |(key, row): (Key, KeyRow)| (key, KeyRow { attributes: row.attributes.with_on_end(None), ..row });
+        let is_equal = |all: Rows| {
+            all.into_iter().filter(|(key, _)| scan.contains(key)).map(bare).eq(rows.clone().into_iter().map(bare))
+        };
+        let is_found = moments.clone().any(|moment| self.state(moment).possibilities().any(is_equal));
+        require(86, is_found, || format!("no state in {moments:?} has {rows:?} in {scan:?}"))
+    }
+
     /// I79: a client receives the reference's result. I80: a rejected transaction was not applied.
     pub(super) fn check_ending(&mut self, index: usize, ending: Ending) -> CheckResult {
         if self.is_suspended || ending == Err(TxnFailure::Unknown) {

@@ -100,8 +100,8 @@ impl World {
         self.note([52, host as u64, attempt], || format!("host {host} receives attempt {attempt}: {request:?}"));
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        if let Request::CutPage(node, cursor, limits) = &request {
-            let response = process.read_cut_page(*node, cursor, *limits)?;
+        if let Request::CutPage(node, scope, cursor, limits) = &request {
+            let response = process.read_cut_page(*node, scope.as_ref(), cursor, *limits)?;
             self.send(host, from, Packet::TxnResponse { attempt, response }, false);
             return Ok(());
         }

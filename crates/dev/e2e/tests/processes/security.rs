@@ -13,6 +13,7 @@ mod logging;
 mod many_groups;
 mod operator_view;
 mod peer_port;
+mod range_cuts;
 mod rotation;
 
 use scatter_e2e::cluster::{Cluster, Member};
