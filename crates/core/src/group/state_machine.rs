@@ -68,7 +68,7 @@ pub struct StateMachine<S: Store> {
     pub(super) idempotency_fronts: super::idempotency::Fronts,
     fingerprint: u64,
     lanes: Lanes,
-    transactions: TxnTable,
+    pub(super) transactions: TxnTable,
     /// The recent changes of watched keys. The feed is local to this replica.
     pub(crate) feed: Feed,
     /// The counts of measured prefixes. They are local to this replica, and a reload drops them.

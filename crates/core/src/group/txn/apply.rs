@@ -81,7 +81,7 @@ impl<S: Store> ApplyContext<'_, S> {
             return Ok(TxnOutcome::Cut { at: at as u16 });
         }
         // A repeated `Prepare` keeps its intents and their revisions.
-        let is_held = |key| self.transactions.holds(key, *id).or_bug(Bug::OwnIntentBlocks, || false);
+        let is_held = |key: &Key| self.transactions.holds(key, *id).or_bug(Bug::OwnIntentBlocks, || false);
         let wanted: Vec<KeySteps<'_>> = part.by_key().filter(|steps| !is_held(steps.key())).collect();
         let mut spans = part.spans();
         spans.retain(|span| !is_held(&span.start));
