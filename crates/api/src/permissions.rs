@@ -196,8 +196,11 @@ pub fn check_step_permissions<E>(
     }
 }
 
-fn test_permission<'a>(key: &'a Key, test: &Test) -> Permission<'a> {
+fn test_permission<'a>(key: &'a Key, test: &'a Test) -> Permission<'a> {
     match test {
+        Test::Range { end, contents: _ } if key < end => Permission::List(Keys::Between(key.bytes(), end.bytes())),
+        // An empty span can begin just outside of a readable range, and its start is locked like any tested key.
+        Test::Range { end: _, contents: _ } => Permission::Read(key.bytes()),
         Test::Version { version: _ } | Test::Exists { exists: _ } => Permission::ReadOrWrite(key.bytes()),
         Test::Value { value: _ } | Test::Meta { meta: _ } | Test::AtLeast { bound: _ } | Test::AtMost { bound: _ } => {
             Permission::Read(key.bytes())

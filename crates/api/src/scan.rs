@@ -13,13 +13,16 @@ use crate::outgoing::reread_budget;
 use crate::reply::{self, Access};
 use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::{StreamExt as _, stream};
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use scatter_auth::{Authorized, Caller, Permission, RequiresPermissions};
 use scatter_protocol::admission::Limiter;
 use scatter_protocol::range::Snapshot;
-use scatter_protocol::scan::{Rows, Scan};
+use scatter_protocol::scan::{Page as StoredPage, Rows, Scan};
+use scatter_protocol::txn::Seen;
 use scatter_protocol::types::Version;
 use scatter_service::http::{Body, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES};
 use scatter_service::{Kind, Problem, Shutdown};
@@ -31,7 +34,7 @@ pub use folders::{folder_of, skip_folder};
 pub(crate) use format::Format;
 pub(crate) use json::{BASE64, ROW_OVERHEAD_BYTES, Writer};
 pub(crate) use protobuf::SCHEMA;
-pub(crate) use query::ScanQuery;
+pub(crate) use query::{ScanQuery, range_of};
 
 /// The line that ends a successful JSON lines response, if the client requested `end_marker`.
 const END_LINE: &[u8] = b"{\"end\":true}\n";
@@ -106,8 +109,10 @@ impl<B: Backend> Scans<B> {
         let timeout = Headers::parse(headers)?.timeout(&self.settings)?;
         caller.precheck(Permission::List(query.rest.bounds().into()))?;
         let (format, consistency) = (Format::accepted(headers), query.consistency);
-        if query.folder_depth.is_some() && format != Format::Json {
-            return Err(malformed("a scan with `delimiter` returns only JSON; send `Accept: application/json`"));
+        if (query.folder_depth.is_some() || query.wants_seen) && format != Format::Json {
+            return Err(malformed(
+                "a scan with `delimiter` or `seen` returns only JSON; send `Accept: application/json`",
+            ));
         }
         let (backend, slots, rereads) = (self.backend.clone(), self.slots.clone(), self.rereads.clone());
         let memory = Arc::new(self.replies.lease(&caller));
@@ -144,6 +149,13 @@ impl ScanQuery {
             }
         }
     }
+
+    /// Encodes the first page of `scan` as JSON, with the token for the condition that the page is unchanged.
+    fn encode_with_seen(&self, scan: &Scan, page: &StoredPage) -> Result<Vec<u8>, Problem> {
+        let seen = Seen::of_page(scan, page).ok_or_else(|| Problem::new(Kind::Internal, "the page has no span"))?;
+        let (cursor, seen) = (page.rest.as_ref().map(|rest| self.cursor(rest)), URL_SAFE_NO_PAD.encode(seen.token()));
+        Ok(json::listing(&page.rows, None, cursor.as_deref(), Some(&seen)))
+    }
 }
 
 /// A scan in progress.
@@ -175,11 +187,16 @@ impl<B: Backend> ActiveScan<B> {
                     (Listing { depth, limit, keys_only, deadline }, |scan, limit| self.read(scan, limit, deadline));
                 let (mut reply, folders) = Box::pin(listing.page(rest.clone(), read)).await?;
                 let cursor = reply.rest.as_ref().map(|rest| self.query.cursor(rest));
-                let bytes = json::listing(&std::mem::take(&mut reply.rows), Some(&folders), cursor.as_deref());
+                let bytes = json::listing(&std::mem::take(&mut reply.rows), Some(&folders), cursor.as_deref(), None);
                 return Ok(Page::Encoded(bytes, reply));
             }
             let mut reply = self.read(rest.clone(), limit, deadline).await?;
-            let bytes = self.query.encode(self.format, &std::mem::take(&mut reply.rows), reply.rest.as_ref());
+            let rows = std::mem::take(&mut reply.rows);
+            let bytes = if self.query.wants_seen {
+                self.query.encode_with_seen(rest, &StoredPage { rows, rest: reply.rest.clone() })?
+            } else {
+                self.query.encode(self.format, &rows, reply.rest.as_ref())
+            };
             Ok(Page::Encoded(bytes, reply))
         };
         let page = read_within_budget(&self.memory, &self.rereads, &self.caller, deadline, read).await;

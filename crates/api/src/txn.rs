@@ -9,6 +9,7 @@ use crate::metrics::ApiMetrics;
 use crate::outgoing::reread_budget;
 use crate::reply;
 use crate::request::{self, Headers, malformed};
+use crate::scan::ROW_OVERHEAD_BYTES;
 use crate::sessions::Sessions;
 use crate::settings::ApiSettings;
 use crate::writes::{Purpose, Writes};
@@ -93,6 +94,9 @@ impl<B: Backend> Transactions<B> {
         })?;
         // Each step counts as one request. Admission has already counted the first.
         caller.charge_requests(request.transaction.steps() - 1);
+        if let Some(meter) = caller.meter() {
+            meter.charge(scanned_bytes(&request.transaction));
+        }
         if let Some(id) = request.transaction.session() {
             self.sessions.check_use(caller, id, deadline).await?;
         }
@@ -201,4 +205,10 @@ impl<B: Backend> Transactions<B> {
     fn limits(&self, maximum_bytes: usize, deadline: Instant) -> BodyLimits {
         BodyLimits { maximum_bytes, setting: None, idle: self.body_idle, deadline: deadline.into() }
     }
+}
+
+/// Estimates the size of a scan of the keys that the range conditions expect, because checking them is such a scan.
+fn scanned_bytes(transaction: &Transaction) -> u64 {
+    let ranges = transaction.conditions.iter().filter_map(|(key, test)| test.range(key));
+    ranges.map(|(span, found)| u64::from(found.keys) * (span.start.bytes().len() + ROW_OVERHEAD_BYTES) as u64).sum()
 }

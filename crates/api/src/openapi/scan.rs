@@ -25,7 +25,7 @@ pub fn scan_path() -> Value {
         text(
             "start",
             "The inclusive start of a range within one partition. Must contain a slash. Cannot be combined with \
-             prefix.",
+             prefix, except with delimiter: it then begins with prefix, and omits the keys and folders before it.",
         ),
         text(
             "end",
@@ -37,7 +37,12 @@ pub fn scan_path() -> Value {
         text(
             "delimiter",
             "`/` replaces the keys with a further slash after the prefix by their folders, which count towards limit. \
-             Returns only JSON. Excludes start, end and snapshot.",
+             Returns only JSON. Excludes end and snapshot.",
+        ),
+        flag(
+            "seen",
+            "Adds a token for the condition `unchanged` to each page. Needs a range in one partition. Returns only \
+             JSON. Excludes delimiter, snapshot and weaker consistency.",
         ),
         flag("keys_only", "Omits the values."),
         flag("reverse", "Lists the keys in reverse order."),
@@ -129,6 +134,7 @@ pub(super) fn page_schema() -> Value {
             "prefixes": { "type": "array", "items": text("With delimiter: a folder, such as users/a/.") },
             "prefixes_base64": { "type": "array", "items": base64("folder") },
             "cursor": { "type": "string", "description": "The cursor for the next page. Absent on the last page." },
+            "seen": text("With seen: a token for the keys and versions in the span that this page has covered."),
         },
     })
 }

@@ -9,7 +9,7 @@ use super::sessions::NO_SESSION;
 use super::usage::OVER_QUOTA;
 use crate::duration::MAX_MILLIS;
 use crate::txn::MAX_BODY_BYTES;
-use scatter_protocol::txn::{MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES};
+use scatter_protocol::txn::{MAX_ADDS, MAX_RANGE_GROUPS, MAX_RANGE_KEYS, MAX_RANGES, MAX_STEPS, MAX_TRANSACTION_BYTES};
 use serde_json::{Value, json};
 
 const MISMATCH: Reply = problem(422, "The Idempotency-Key was used for another request.");
@@ -42,7 +42,8 @@ pub(super) fn txn_path() -> Value {
     let description = format!(
         "Checks conditions and runs one branch, atomically over any keys. A transaction has at most {MAX_STEPS} \
          conditions and operations, {MAX_ADDS} adds, and {MAX_TRANSACTION_BYTES} bytes of keys and values in \
-         {MAX_BODY_BYTES} bytes of JSON."
+         {MAX_BODY_BYTES} bytes of JSON. It has at most {MAX_RANGES} conditions on ranges, which expect at most \
+         {MAX_RANGE_KEYS} keys. A range may cover {MAX_RANGE_GROUPS} groups."
     );
     let own = [
         success("One branch ran."),
@@ -142,19 +143,26 @@ fn transaction() -> Value {
 fn condition() -> Value {
     json!({
         "type": "object",
-        "description": "A key and exactly one test.",
+        "description": "A key and exactly one test; or a range in one partition and `exists: false`; or `unchanged`.",
         "additionalProperties": false,
         "properties": {
             "key": text("The key."),
             "key_base64": base64("key"),
             "version": integer("The key exists with this version."),
-            "exists": boolean("The key exists, or is absent."),
+            "exists": boolean("The key exists, or is absent. For a range, only false: it has no key."),
             "value": text("The key exists with this value."),
             "value_base64": base64("value"),
             "meta": text("The key has this metadata. An absent key has empty metadata."),
             "meta_base64": base64("meta"),
             "at_least": integer("The value is an integer that is not below this one. An absent key counts as 0."),
             "at_most": integer("The value is an integer that is not above this one. An absent key counts as 0."),
+            "prefix": text("Instead of key: the range of the keys with this prefix, which must contain a slash."),
+            "prefix_base64": base64("prefix"),
+            "start": text("Instead of key: the inclusive start of a range. The default is the start of the partition."),
+            "start_base64": base64("start"),
+            "end": text("Instead of key: the exclusive end of a range. The default is the end of the partition."),
+            "end_base64": base64("end"),
+            "unchanged": text("The `seen` of a page of a scan. Its span still has the same keys and versions."),
         },
     })
 }

@@ -32,11 +32,11 @@ pub(crate) static BASE64: LazyLock<base64::engine::GeneralPurpose> =
 
 /// Encodes a page as `{"keys": […], "cursor": "…"}`.
 pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
-    listing(rows, None, cursor)
+    listing(rows, None, cursor, None)
 }
 
-/// Like [`document`], with `folders` as `prefixes` and `prefixes_base64`.
-pub(super) fn listing(rows: &Rows, folders: Option<&[Bytes]>, cursor: Option<&str>) -> Vec<u8> {
+/// Like [`document`], with `folders` as `prefixes` and `prefixes_base64`, and with the token `seen`.
+pub(super) fn listing(rows: &Rows, folders: Option<&[Bytes]>, cursor: Option<&str>, seen: Option<&str>) -> Vec<u8> {
     let mut writer = Writer::new(rows);
     writer.put(r#"{"keys":["#);
     for (index, (row, attributes)) in rows.with_attributes().enumerate() {
@@ -58,6 +58,10 @@ pub(super) fn listing(rows: &Rows, folders: Option<&[Bytes]>, cursor: Option<&st
     if let Some(cursor) = cursor {
         writer.put(r#","cursor"#);
         writer.bytes(cursor.as_bytes());
+    }
+    if let Some(seen) = seen {
+        writer.put(r#","seen"#);
+        writer.bytes(seen.as_bytes());
     }
     writer.put("}\n");
     writer.out

@@ -1,10 +1,14 @@
 //! Parses and validates the query string of a scan.
 
+use super::{folder_of, skip_folder};
 use crate::backend::Consistency;
 use crate::request::{self, flag, malformed, parse_limit};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use scatter_protocol::ring::Key;
 use scatter_protocol::scan::{Scan, ScanError};
+use scatter_protocol::txn::Span;
 use scatter_service::Problem;
 use std::time::Duration;
 
@@ -28,6 +32,8 @@ pub(crate) struct ScanQuery {
     pub(crate) wait: Option<Duration>,
     /// With `delimiter`: the length of the prefix, after which a slash ends a folder.
     pub(super) folder_depth: Option<usize>,
+    /// True if each page must have the token for an `unchanged` condition.
+    pub(super) wants_seen: bool,
 }
 
 impl ScanQuery {
@@ -48,10 +54,11 @@ impl ScanQuery {
             "snapshot",
             "wait",
             "delimiter",
+            "seen",
         ];
         let [prefix, start, end, cursor, texts @ ..] = request::raw_parameters(query.as_deref(), names)?;
         let [prefix, start, end, cursor] = [prefix, start, end, cursor].map(|it| it.filter(|it| !it.is_empty()));
-        let [limit, keys_only, reverse, end_marker, consistency, max_staleness, snapshot, wait, delimiter] =
+        let [limit, keys_only, reverse, end_marker, consistency, max_staleness, snapshot, wait, delimiter, seen] =
             texts.map(request::text);
         let (reverse, consistency) =
             (flag("reverse", reverse)?, request::parse_consistency(consistency, max_staleness)?);
@@ -63,24 +70,30 @@ impl ScanQuery {
         }
         let folder_depth = match delimiter.as_deref() {
             None | Some("") => None,
-            Some("/") if is_snapshot || start.is_some() || end.is_some() => {
-                return Err(malformed("`delimiter` takes no `start`, `end`, `snapshot` or `wait`"));
+            Some("/") if is_snapshot || end.is_some() => {
+                return Err(malformed("`delimiter` takes no `end`, `snapshot` or `wait`"));
             }
             Some("/") => Some(prefix.as_ref().map_or(0, |prefix| prefix.len())),
             Some(_) => return Err(malformed("the only `delimiter` is a slash")),
         };
-        let rejected = |error: ScanError| malformed(error.to_string());
-        let whole = match (prefix, start.is_some() || end.is_some()) {
-            (Some(_), true) => return Err(malformed("a scan takes `prefix`, or `start` and `end`, not both")),
-            (None, true) => Scan::between(start.as_deref(), end.as_deref()),
-            (prefix, false) => Scan::prefix(prefix.unwrap_or_default()),
+        let whole = match start {
+            Some(start) if folder_depth.is_some() => listing_from(prefix.unwrap_or_default(), start)?,
+            start => range_of(prefix, start, end)?,
         };
-        let whole = whole.map_err(rejected)?;
         let whole = if reverse { whole.reversed() } else { whole };
         let rest = match cursor.map(|cursor| URL_SAFE_NO_PAD.decode(cursor)) {
             None => whole.clone(),
             Some(cursor) => whole.resume(&cursor.unwrap_or_default()).map_err(rejected)?,
         };
+        let wants_seen = flag("seen", seen)?;
+        if wants_seen && (is_snapshot || folder_depth.is_some() || consistency != Consistency::Linearizable) {
+            return Err(malformed("`seen` takes no `delimiter`, `snapshot`, `wait` or weaker `consistency`"));
+        }
+        if wants_seen && Span::of(&rest).is_none() {
+            return Err(malformed(
+                "`seen` needs a range in one partition: a `prefix` with a slash, or `start` and `end`",
+            ));
+        }
         Ok(Self {
             whole,
             rest,
@@ -91,6 +104,7 @@ impl ScanQuery {
             is_snapshot,
             wait: request::parse_wait(wait)?,
             folder_depth,
+            wants_seen,
         })
     }
 
@@ -107,6 +121,32 @@ impl ScanQuery {
     pub(super) fn cursor(&self, rest: &Scan) -> String {
         URL_SAFE_NO_PAD.encode(self.whole.cursor(rest))
     }
+}
+
+/// Returns the scan of a prefix or of a pair of bounds. An empty bound counts as missing.
+pub(crate) fn range_of(prefix: Option<Bytes>, start: Option<Bytes>, end: Option<Bytes>) -> Result<Scan, Problem> {
+    let [prefix, start, end] = [prefix, start, end].map(|bound| bound.filter(|bytes| !bytes.is_empty()));
+    let scan = match (prefix, start.is_some() || end.is_some()) {
+        (Some(_), true) => return Err(malformed("a range takes `prefix`, or `start` and `end`, not both")),
+        (None, true) => Scan::between(start.as_deref(), end.as_deref()),
+        (prefix, false) => Scan::prefix(prefix.unwrap_or_default()),
+    };
+    scan.map_err(rejected)
+}
+
+/// Returns the scan of the keys and folders below `prefix` whose names are not before `start`.
+fn listing_from(prefix: Bytes, start: Bytes) -> Result<Scan, Problem> {
+    if !start.starts_with(&prefix) {
+        return Err(malformed("with `delimiter`, `start` must begin with `prefix`"));
+    }
+    let (depth, start) = (prefix.len(), Key::new(start).map_err(|_| rejected(ScanError::TooLong))?);
+    let scan = Scan::prefix(prefix).map_err(rejected)?.cut_at(start.position());
+    let enclosing = folder_of(start.bytes(), depth, b"/").filter(|folder| folder.len() < start.bytes().len());
+    Ok(enclosing.and_then(|folder| skip_folder(scan.clone(), folder)).unwrap_or(scan))
+}
+
+fn rejected(error: ScanError) -> Problem {
+    malformed(error.to_string())
 }
 
 #[cfg(test)]
@@ -141,7 +181,13 @@ mod tests {
             ("after=a", "expected one of: prefix, start, end"),
             ("prefix=%f", "not correctly percent-encoded"),
             ("delimiter=:", "is a slash"),
-            ("delimiter=/&start=a/1", "`delimiter` takes no"),
+            ("delimiter=/&end=a/1", "`delimiter` takes no"),
+            ("delimiter=/&prefix=b/&start=a/1", "must begin with `prefix`"),
+            ("seen", "one partition"),
+            ("seen&prefix=a", "one partition"),
+            ("seen&prefix=a/&delimiter=/", "`seen` takes no"),
+            ("seen&prefix=a/&snapshot", "`seen` takes no"),
+            ("seen&prefix=a/&consistency=any", "`seen` takes no"),
             ("delimiter=/&snapshot", "`delimiter` takes no"),
             ("cursor=!", "`cursor` is corrupt"),
             (&format!("prefix=other/&cursor={cursor}"), "belongs to another"),

@@ -3,11 +3,12 @@
 use crate::duration::MAX_MILLIS;
 use crate::put_options::{PutOptions, checked_meta};
 use crate::request::{malformed, truncate};
-use crate::scan::BASE64;
+use crate::scan::{BASE64, range_of};
 use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use scatter_protocol::ring::Key;
-use scatter_protocol::txn::{Action, Test};
+use scatter_protocol::txn::{Action, InvalidTransaction, Seen, Test};
 use scatter_protocol::types::Version;
 use scatter_service::{Kind, Problem};
 use serde::de::{Deserialize, Deserializer, Visitor};
@@ -15,8 +16,25 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-pub(super) const CONDITION_FIELDS: [&str; 10] =
-    ["key", "version", "exists", "value", "at_least", "at_most", "key_base64", "value_base64", "meta", "meta_base64"];
+pub(super) const CONDITION_FIELDS: [&str; 17] = [
+    "key",
+    "version",
+    "exists",
+    "value",
+    "at_least",
+    "at_most",
+    "key_base64",
+    "value_base64",
+    "meta",
+    "meta_base64",
+    "unchanged",
+    "prefix",
+    "start",
+    "end",
+    "prefix_base64",
+    "start_base64",
+    "end_base64",
+];
 
 pub(super) const OPERATION_FIELDS: [&str; 11] =
     ["op", "key", "value", "by", "ttl_ms", "session", "on_end", "key_base64", "value_base64", "meta", "meta_base64"];
@@ -41,8 +59,26 @@ pub(super) struct StepBuilder<'a> {
 
 impl StepBuilder<'_> {
     /// Builds a condition from the values of [`CONDITION_FIELDS`].
-    pub(super) fn condition(&self, fields: [Field<'_>; 10]) -> Result<(Key, Test), Problem> {
-        let [key, version, exists, value, at_least, at_most, key_base64, value_base64, meta, meta_base64] = fields;
+    pub(super) fn condition(&self, fields: [Field<'_>; 17]) -> Result<(Key, Test), Problem> {
+        let given = fields.iter().flatten().count();
+        let [key, version, exists, value, at_least, at_most, key_base64, value_base64, meta, meta_base64, rest @ ..] =
+            fields;
+        let [unchanged, bounds @ ..] = rest;
+        if let Some(token) = unchanged {
+            if given > 1 {
+                return Err(malformed("a condition with `unchanged` takes no other field"));
+            }
+            return token.seen().map(Seen::condition);
+        }
+        let given_bounds = bounds.iter().flatten().count();
+        if given_bounds > 0 {
+            if given > given_bounds + 1 || !matches!(exists, Some(Scalar::Boolean(false))) {
+                return Err(malformed(
+                    "a condition on a range needs `\"exists\": false`, and takes no key or other test",
+                ));
+            }
+            return self.empty_range(bounds).map(Seen::condition);
+        }
         let (key, meta) = (self.key(key, key_base64)?, self.bytes("meta", meta, meta_base64)?);
         let test = match (version, exists, self.bytes("value", value, value_base64)?, at_least, at_most, meta) {
             (Some(version), None, None, None, None, None) => {
@@ -96,6 +132,13 @@ impl StepBuilder<'_> {
         }
     }
 
+    fn empty_range(&self, bounds: [Field<'_>; 6]) -> Result<Seen, Problem> {
+        let [prefix, start, end, prefix_base64, start_base64, end_base64] = bounds;
+        let (start, end) = (self.bytes("start", start, start_base64)?, self.bytes("end", end, end_base64)?);
+        let scan = range_of(self.bytes("prefix", prefix, prefix_base64)?, start, end)?;
+        Seen::empty(&scan).ok_or_else(|| malformed(InvalidTransaction::RangeOutsidePartition.to_string()))
+    }
+
     fn key(&self, text: Field<'_>, base64: Field<'_>) -> Result<Key, Problem> {
         let bytes = self.bytes("key", text, base64)?.ok_or_else(|| malformed("`key` is missing"))?;
         Key::new(bytes).map_err(|error| malformed(error.to_string()))
@@ -121,6 +164,11 @@ impl StepBuilder<'_> {
 impl<'a> Scalar<'a> {
     fn text(self, name: &str) -> Result<Cow<'a, str>, Problem> {
         if let Self::Text(text) = self { Ok(text) } else { Err(malformed(format!("`{name}` must be a string"))) }
+    }
+
+    fn seen(self) -> Result<Seen, Problem> {
+        let token = URL_SAFE_NO_PAD.decode(self.text("unchanged")?.as_bytes()).unwrap_or_default();
+        Seen::from_token(token.into()).ok_or_else(|| malformed("`unchanged` must be the `seen` of a page of a scan"))
     }
 
     fn signed(self, name: &str) -> Result<i64, Problem> {

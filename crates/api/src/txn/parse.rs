@@ -3,7 +3,7 @@
 use super::fields::{CONDITION_FIELDS, Field, OPERATION_FIELDS, Scalar, StepBuilder};
 use crate::request::{malformed, truncate};
 use bytes::Bytes;
-use scatter_protocol::txn::{Action, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction};
+use scatter_protocol::txn::{Action, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Transaction};
 use scatter_service::{Kind, Problem};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 use std::fmt;
@@ -30,7 +30,10 @@ pub(super) fn transaction(body: Bytes, maximum_value_bytes: usize) -> Result<(Tr
         let problem = parser.problem.unwrap_or_else(|| malformed(format!("{syntax}{error}")));
         return Err(Problem::new(problem.kind, format!("{}: {}", parser.place, problem.detail)));
     }
-    parser.transaction.validate().map_err(|error| malformed(error.to_string()))?;
+    parser.transaction.validate().map_err(|error| match error {
+        InvalidTransaction::RangesTooLarge => Problem::new(Kind::TooLarge, error.to_string()),
+        _ => malformed(error.to_string()),
+    })?;
     Ok((parser.transaction, parser.has_else))
 }
 
@@ -77,10 +80,9 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn push_condition(&mut self, fields: [Field<'_>; 10]) -> Result<(), Problem> {
+    fn push_condition(&mut self, fields: [Field<'_>; 17]) -> Result<(), Problem> {
         let (key, test) = self.builder.condition(fields)?;
-        self.bytes += key.bytes().len()
-            + if let Test::Value { value } | Test::Meta { meta: value } = &test { value.len() } else { 0 };
+        self.bytes += key.bytes().len() + test.value_bytes();
         self.transaction.conditions.push((key, test));
         self.check_limits()
     }

@@ -75,6 +75,7 @@ impl Keyed for TxnRequest {
 
     fn guarded_keys(&self) -> impl Iterator<Item = &Key> {
         // The digest is not cryptographic, so even a transaction without values could be made to equal a guess.
+        // The start of a range stands for all of it, because its condition needs the permission to read all of it.
         let actions = self.transaction.then.iter().chain(&self.transaction.otherwise).map(|(key, _)| key);
         self.transaction.conditions.iter().map(|(key, _)| key).chain(actions)
     }

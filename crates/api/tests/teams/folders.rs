@@ -49,6 +49,24 @@ async fn each_key_and_folder_appears_once_for_any_limit_and_direction() {
 }
 
 #[tokio::test]
+async fn start_omits_the_keys_and_folders_before_it() {
+    let server = Server::new(Mode::On, "");
+    for key in ["u/a", "u/b/1", "u/b/2", "u/b0", "u/c/1", "v/1"] {
+        server.put(key).await;
+    }
+    let all = ["u/a", "u/b/", "u/b0", "u/c/"];
+    for (start, omitted) in [("u/", 0), ("u/a", 0), ("u/a%00", 1), ("u/b/", 1), ("u/b/%00", 2), ("u/c/1", 4)] {
+        for (limit, reverse) in [(1, false), (1, true), (1000, false), (1000, true)] {
+            let query = format!("prefix=u/&start={start}&reverse={reverse}");
+            assert_eq!(list(&server, &query, limit).await, &all[omitted..], "{query} {limit}");
+        }
+    }
+    for (query, status) in [("prefix=search/&start=search/a/1", 200), ("start=search/a", 403)] {
+        assert_eq!(server.respond("search", &format!("GET /v1/kv?delimiter=/&{query}"), &[], "").await.0, status);
+    }
+}
+
+#[tokio::test]
 async fn a_large_folder_takes_one_read() {
     let server = Server::new(Mode::On, "");
     for folder in ["a", "b"] {

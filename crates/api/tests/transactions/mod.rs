@@ -5,6 +5,7 @@
 mod bad_input;
 mod limits;
 mod prefix_delete;
+mod ranges;
 mod results;
 
 use bytes::Bytes;
