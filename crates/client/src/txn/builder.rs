@@ -1,14 +1,16 @@
 //! Builds and commits transactions.
 
-use super::{Entry, OpReply, TxnError, TxnReply};
+use super::{Entry, InvalidTransaction, OpReply, TxnError, TxnReply};
 use crate::attempts::Certainty;
 use crate::client::Client;
 use crate::requests::ttl_ms;
+use crate::scan::PageReply;
 use crate::work::unexpected_reply;
 use bytes::Bytes;
 use scatter_protocol::ring::Key;
+use scatter_protocol::scan::{Page, Scan};
 use scatter_protocol::session::SessionId;
-use scatter_protocol::txn::{Action, Test, Transaction};
+use scatter_protocol::txn::{Action, Seen, Test, Transaction};
 use scatter_protocol::types::Version;
 use std::time::Duration;
 
@@ -51,6 +53,23 @@ impl If {
     /// The value is an integer that is not above `bound`. An absent key counts as 0.
     pub fn at_most(key: &Key, bound: i64) -> Self {
         Self(key.clone(), Test::AtMost { bound })
+    }
+
+    /// The range has no key. Fails unless the range lies in one partition.
+    pub fn empty(range: &Scan) -> Result<Self, InvalidTransaction> {
+        Seen::empty(range).map(Self::range).ok_or(InvalidTransaction::RangeOutsidePartition)
+    }
+
+    /// The part of `scan` that `page` has covered still has the same keys and versions. `page` is the result of
+    /// [`Client::page`] for `scan`, so a later page needs the `rest` of the page before it. Fails like [`If::empty`].
+    pub fn unchanged(scan: &Scan, page: &PageReply) -> Result<Self, InvalidTransaction> {
+        let page = Page { rows: page.rows.clone(), rest: page.rest.clone() };
+        Seen::of_page(scan, &page).map(Self::range).ok_or(InvalidTransaction::RangeOutsidePartition)
+    }
+
+    pub(super) fn range(seen: Seen) -> Self {
+        let (start, test) = seen.condition();
+        Self(start, test)
     }
 }
 

@@ -3,7 +3,7 @@
 //! | method | use |
 //! | --- | --- |
 //! | [`Client::commit`] | Runs a [`Txn`]. The servers evaluate its conditions and additions, so it suits hot keys. |
-//! | [`Client::transact`] | Runs a closure that computes writes from reads, and repeats it after a conflict. |
+//! | [`Client::transact`] | Runs a closure that computes writes from gets and scans, and repeats it after a conflict. |
 //! | [`Client::add`], [`Client::get_many`], [`Client::put_many`] | Shorthands for common transactions. |
 //!
 //! ```no_run
@@ -29,6 +29,7 @@
 //!
 //! Dropping a transaction's future has the same effect as [`TxnError::Unknown`].
 
+mod accesses;
 mod admission;
 mod builder;
 mod calls;
@@ -38,6 +39,7 @@ mod put;
 mod read_budget;
 mod reply;
 mod run;
+mod turns;
 
 #[cfg(doc)]
 use crate::Client;
@@ -50,4 +52,7 @@ pub use put::Put;
 pub(crate) use read_budget::ReadBudget;
 pub use reply::{Entry, OpReply, TxnReply};
 pub(crate) use run::BindAs;
-pub use scatter_protocol::txn::{Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, OpErrorKind};
+pub use scatter_protocol::txn::{
+    Branch, InvalidTransaction, MAX_ADDS, MAX_RANGE_KEYS, MAX_RANGES, MAX_STEPS, MAX_TRANSACTION_BYTES, OpErrorKind,
+};
+pub(crate) use turns::Turns;
