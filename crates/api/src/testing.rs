@@ -19,7 +19,7 @@ use scatter_protocol::ring::{Key, Position};
 use scatter_protocol::scan::{Page, RowsBuilder, Scan};
 use scatter_protocol::session::{Details, SessionId, SessionInfo};
 use scatter_protocol::time::LogTime;
-use scatter_protocol::txn::{Action, Branch, KeyRow, OpResult, Test, Transaction, TxnResult};
+use scatter_protocol::txn::{Action, Branch, Contents, KeyRow, OpResult, Span, Test, Transaction, TxnResult};
 use scatter_protocol::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion, Slot, Version};
 use scatter_protocol::usage::{MAX_LISTED, Prefix, top};
 use scatter_protocol::watch::{Abbreviation, Cursor, Event, WatchSpec};
@@ -552,6 +552,13 @@ impl State {
             Test::Meta { meta } => self.attributes(key).meta() == meta,
             Test::AtLeast { bound } => self.number(key).is_some_and(|number| number >= *bound),
             Test::AtMost { bound } => self.number(key).is_some_and(|number| number <= *bound),
+            Test::Range { end, contents } => {
+                let mut found = Contents::default();
+                for (key, stored) in self.sorted(&Span { start: key.clone(), end: end.clone() }.scan()) {
+                    found.include(key.bytes(), stored.found.version);
+                }
+                found == *contents
+            }
         }
     }
 

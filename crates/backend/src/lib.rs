@@ -16,7 +16,7 @@ use scatter_api::{
 };
 use scatter_auth::Authorized;
 use scatter_client::range::{RangeError, Snapshot};
-use scatter_client::txn::TxnError;
+use scatter_client::txn::{InvalidTransaction, TxnError};
 use scatter_client::usage::UsageError;
 use scatter_client::watch::WatchFailure;
 use scatter_client::{
@@ -286,6 +286,7 @@ fn write_result(reply: Result<scatter_client::WriteReply, WriteError>) -> Result
 fn txn_failure(error: TxnError) -> Failure {
     let detail = error.to_string();
     let reason = match error {
+        TxnError::Invalid(InvalidTransaction::RangesTooLarge) => Reason::TooLarge,
         TxnError::Invalid(_) => Reason::Malformed,
         TxnError::Operation { kind: OpErrorKind::NotANumber, .. } => {
             let hint = "it must have no whitespace, such as the newline that `echo` appends";

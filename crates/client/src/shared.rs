@@ -13,7 +13,7 @@ use crate::search::Searches;
 use crate::session::KeepAliveQueues;
 use crate::shared_reads::SharedReads;
 use crate::throttle::Throttle;
-use crate::txn::{Admission, ReadBudget, ResponsiveGroups};
+use crate::txn::{Admission, ReadBudget, ResponsiveGroups, Turns};
 use crate::watch::{Hub, MAX_POLLS};
 use crate::write_windows::WriteWindows;
 use scatter_protocol::group::Descriptor;
@@ -56,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) blocked_windows: WriteWindows,
     pub(crate) txn_admission: Admission,
     pub(crate) txn_reads: ReadBudget,
+    pub(crate) txn_turns: Turns,
     pub(crate) responsive_groups: ResponsiveGroups,
     pub(crate) contention: Arc<scatter_protocol::txn::Contention>,
     pub(crate) cuts: CutState,
@@ -99,6 +100,7 @@ impl Shared {
             blocked_windows: WriteWindows::default(),
             txn_admission: Admission::new(config.lanes as usize, config.max_in_flight),
             txn_reads: ReadBudget::default(),
+            txn_turns: Turns::default(),
             responsive_groups: ResponsiveGroups::default(),
             contention: Arc::default(),
             cuts: CutState::default(),

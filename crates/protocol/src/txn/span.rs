@@ -117,6 +117,11 @@ impl Seen {
     /// Describes the part of `scan` that `page` has covered. Returns `None` like [`Self::empty`].
     #[must_use]
     pub fn of_page(scan: &Scan, page: &Page) -> Option<Self> {
+        if page.rest.as_ref() == Some(scan) {
+            // The page covers nothing. The frontier of a reverse scan may be outside the partition, or unreadable.
+            let start = Span::of(scan)?.start;
+            return Some(Self { span: Span { end: start.clone(), start }, contents: Contents::default() });
+        }
         let covered = page.rest.as_ref().map(|rest| scan.ending_at(rest.frontier()));
         let mut seen = Self::empty(covered.as_ref().unwrap_or(scan))?;
         page.rows.iter().for_each(|row| seen.contents.include(row.key, row.version));

@@ -63,6 +63,7 @@ mod transactions;
 mod tutorial;
 mod two_clusters;
 mod txn_client;
+mod txn_ranges;
 mod unreadable_pages;
 mod usage;
 mod volumes;
