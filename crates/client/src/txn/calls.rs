@@ -53,9 +53,15 @@ struct CallWork {
 }
 
 impl CallWork {
-    fn is_new(&self) -> bool {
+    /// Returns true if a node has called the request malformed for a reason that the coordinator knows as
+    /// `Unsupported`. Release 0.5.0 decodes neither ranges nor claims, and only a claim's own part counts as written.
+    fn is_unsupported(&self, reason: &str) -> bool {
         let TxnRequest::Command { command, .. } = &self.request else { return false };
-        TxnCommand::from_all(command.clone()).is_ok_and(|it| it.claims_or_has_ranges() && it.is_well_formed())
+        match TxnCommand::from_all(command.clone()) {
+            Ok(TxnCommand::Claim { .. }) => true,
+            Ok(command) => command.claims_or_has_ranges() && command.is_well_formed() && !reason.starts_with(FORBIDDEN),
+            Err(_) => false,
+        }
     }
 
     fn delivery(&self, outcome: TxnOutcome) -> Delivery {
@@ -93,8 +99,7 @@ impl Work for CallWork {
             AttemptResult::Reply(ReplyBody::Txn { outcome, group, epoch, .. }) => {
                 NextStep::Done((self.delivery(outcome), Some(Served { group, epoch })))
             }
-            // Release 0.5.0 cannot decode these commands.
-            AttemptResult::Refused(Refusal::Malformed { text }) if !text.starts_with(FORBIDDEN) && self.is_new() => {
+            AttemptResult::Refused(Refusal::Malformed { text }) if self.is_unsupported(text.as_str()) => {
                 NextStep::Done((self.delivery(TxnOutcome::Unsupported), None))
             }
             _ => NextStep::Retry,

@@ -354,6 +354,8 @@ impl<S: Store> ApplyContext<'_, S> {
             EntryKind::Split => {
                 if let Ok(split) = Split::from_all(body) {
                     self.divide_spans(&split.at)?;
+                    // The start of a whole ring is no boundary before its first split.
+                    self.divide_spans(&self.state.range.start.clone())?;
                     self.reshaped = self.state.split(&split, slot).map(|child| RangeChange::Split(Box::new(child)));
                 }
             }

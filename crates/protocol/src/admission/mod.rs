@@ -11,7 +11,7 @@ pub use queue::{FairQueue, SHEDDING_FOR, Waiting, shedding_wait};
 
 use crate::command::{Condition, Operation, Write};
 use crate::scan::MAX_PAGE_ROWS;
-use crate::txn::{Action, ReadPart, ReadPurpose, Step, StepKind, Transaction, TxnCommand};
+use crate::txn::{Action, ReadPart, ReadPurpose, Step, StepKind, Test, Transaction, TxnCommand};
 
 /// This many bytes cost as much as one key.
 const BYTES_PER_COST: usize = 1 << 10;
@@ -102,7 +102,8 @@ impl Demand {
     #[must_use]
     pub fn of_transaction(transaction: &Transaction) -> Self {
         let deletes = transaction.then.iter().any(|(_, action)| *action == Action::Delete);
-        Self::write(transaction.steps(), transaction.bytes(), deletes && !transaction.conditions.is_empty())
+        let rows = transaction.conditions.iter().map(|(_, test)| range_cost(test)).sum::<usize>();
+        Self::write(transaction.steps() + rows, transaction.bytes(), deletes && !transaction.conditions.is_empty())
     }
 
     /// Returns the demand of a command of the transaction protocol, whose encoded form is `encoded`.
@@ -125,7 +126,9 @@ impl Demand {
     pub fn of_read(read: &ReadPart) -> Self {
         let priority = if read.purpose == ReadPurpose::Prepared { Priority::High } else { Priority::Normal };
         let bytes = read.part.steps.iter().map(Step::bytes).sum();
-        Self { resource: Resource::Reads, priority, cost: cost(read.part.steps.len(), 0), bytes }
+        let tests =
+            read.part.steps.iter().map(|it| if let StepKind::If { test } = &it.kind { range_cost(test) } else { 0 });
+        Self { resource: Resource::Reads, priority, cost: cost(read.part.steps.len() + tests.sum::<usize>(), 0), bytes }
     }
 
     fn write(keys: usize, bytes: usize, is_conditional_delete: bool) -> Self {
@@ -139,6 +142,11 @@ impl Demand {
     }
 }
 
+/// Returns the cost of scanning the keys that a range condition expects.
+const fn range_cost(test: &Test) -> usize {
+    if let Test::Range { contents, .. } = test { (contents.keys / ROWS_PER_COST) as usize } else { 0 }
+}
+
 fn cost(keys: usize, bytes: usize) -> u32 {
     u32::try_from(keys + bytes / BYTES_PER_COST).unwrap_or(u32::MAX).max(1)
 }
@@ -148,7 +156,6 @@ mod tests {
     use super::*;
     use crate::codec::Encode as _;
     use crate::ring::Key;
-    use crate::txn::Test;
     use crate::types::Version;
 
     #[test]

@@ -212,6 +212,9 @@ pub struct Coordinator {
     round_trip: Option<Duration>,
     /// The client's contended keys, as long as the anchor may follow them.
     contention: Option<Arc<Contention>>,
+    /// The numbers of waits that have ended in vain while the anchor was moved.
+    expired_prepares: u32,
+    expired_commits: u32,
     replans: Vec<Replan>,
     vote: Vote,
     /// The contents that this attempt has found in its ranges, by the index of their condition.
@@ -274,6 +277,8 @@ impl Coordinator {
             wait_until: now.after(timeout / 5 * 4),
             round_trip: None,
             contention: None,
+            expired_prepares: 0,
+            expired_commits: 0,
             replans: Vec::new(),
             vote: Vote::default(),
             found: BTreeMap::new(),
@@ -382,7 +387,7 @@ impl Coordinator {
             }
             // In doubt, the locks must stay. Their timeout then ends any cycle.
             (Phase::Prepare | Phase::Commit, TxnOutcome::Blocked) if self.patience().is_some() && !self.in_doubt => {
-                self.replan(Replan::Order)
+                self.on_patience_ended()
             }
             (Phase::Prepare | Phase::Commit, TxnOutcome::Blocked) => self.retry_or(TxnFailure::Conflict, now)?,
             (Phase::Prepare | Phase::Commit, TxnOutcome::Full) => self.retry_or(TxnFailure::Full, now)?,
@@ -587,10 +592,11 @@ impl Coordinator {
     /// Returns the keys that the anchor's group must resolve. If the pieces of ranges exceed the limit on steps, their
     /// shared locks are left to time out.
     fn prepared_keys(&self) -> Vec<Vec<Key>> {
-        let fits = self.whole.steps.len() <= MAX_STEPS;
+        let (fits, first) = (self.whole.steps.len() <= MAX_STEPS, &self.whole.steps[0].key);
         let parts = (0..self.parts()).filter(|at| !self.participants[*at].decides).map(|at| {
             let keys = self.steps(at).chunk_by(|a, b| a.key == b.key);
-            let listed = keys.filter(|steps| fits || steps.iter().any(|step| step.span().is_none()));
+            let listed =
+                keys.filter(|steps| fits || steps[0].key == *first || steps.iter().any(|step| step.span().is_none()));
             listed.map(|steps| steps[0].key.clone()).collect::<Vec<_>>()
         });
         parts.filter(|keys| !keys.is_empty()).collect()

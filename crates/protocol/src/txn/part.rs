@@ -1,7 +1,9 @@
 //! The share of a transaction that one request carries to one group.
 
 use super::transaction::check_ranges;
-use super::{Action, Branch, Contents, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Span, Test, Transaction};
+use super::{
+    Action, Branch, Contents, MAX_ADDS, MAX_RANGES, MAX_STEPS, MAX_TRANSACTION_BYTES, Span, Test, Transaction,
+};
 use crate::attributes::MAX_META_BYTES;
 use crate::ring::Key;
 use crate::{codec_enum, codec_struct};
@@ -158,6 +160,7 @@ impl Part {
         let ranges = || self.steps.iter().filter_map(|step| Some((step.index, step.range()?)));
         let distinct: BTreeMap<u16, (Span, Contents)> = ranges().collect();
         ranges().all(|(index, (span, contents))| span.is_valid() && distinct[&index].1 == contents)
+            && ranges().count() <= 2 * MAX_RANGES
             && check_ranges(distinct.into_values()).is_ok()
     }
 }

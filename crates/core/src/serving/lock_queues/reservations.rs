@@ -86,7 +86,8 @@ impl Reservations {
 pub(super) struct Sweep {
     /// The disjoint spans in ring order.
     pub(super) spans: Vec<Span>,
-    /// The last key that the command has passed.
+    /// The last key that the command has passed. `None` once the spans are reserved up to its next own key, because
+    /// later waiters rely on that reservation.
     passed: Option<Key>,
     /// The key inside a span at which the command waits, unless it waits at one of its own keys.
     pub(super) obstacle: Option<Key>,
@@ -124,6 +125,7 @@ impl Sweep {
                     .min()
                     .cloned()
             }) else {
+                self.passed = None;
                 return true;
             };
             let is_overdue = table.first_overdue(Bound::Included(&key), end) == Some(&key);

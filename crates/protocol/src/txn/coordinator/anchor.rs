@@ -1,9 +1,10 @@
 //! Moves the anchor to a contended part, so that its keys are never locked.
 //!
 //! The attempt then holds later keys while its `Commit` waits, which could close a cycle. It therefore waits only for a
-//! few round trips. After that, the next attempt prepares all parts in ring order, and commits an empty part.
+//! few round trips, and then releases its locks. If that happens repeatedly, the next attempt prepares all parts in ring
+//! order, and commits an empty part.
 
-use super::{Coordinator, TxnFailure};
+use super::{Coordinator, Phase, Replan, TxnFailure};
 use crate::command::Idempotency;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
@@ -21,6 +22,10 @@ const MAX_MOVED_STEPS: usize = 128;
 /// ahead of it normally needs three.
 const PATIENT_ROUND_TRIPS: u32 = 8;
 const MIN_PATIENCE: Duration = Duration::from_millis(20);
+
+/// The number of `Commit`s that may wait in vain before the transaction locks in ring order. That locks the hot key, so
+/// other transactions then wait too.
+const MAX_EXPIRED_COMMITS: u32 = 3;
 
 /// The [`Idempotency::method`] of a record at a moved anchor.
 const MOVED: u8 = b'M';
@@ -75,7 +80,15 @@ impl Coordinator {
     pub(super) fn patience(&self) -> Option<Duration> {
         let wanted = self.round_trip.map_or(Duration::MAX, |time| time * PATIENT_ROUND_TRIPS + MIN_PATIENCE);
         let is_bounded = self.is_out_of_order().or_bug(Bug::MovedAnchorWaitsForever, || false);
-        is_bounded.then(|| wanted.min(self.intent_timeout / 2))
+        // A `Prepare` waits in order. It stops waiting only to choose again, in case its own part has become hot.
+        let for_prepare = wanted.saturating_mul(2u32.saturating_pow(self.expired_prepares));
+        is_bounded.then(|| if self.phase == Phase::Commit { wanted.min(self.intent_timeout / 2) } else { for_prepare })
+    }
+
+    /// Ends an attempt whose [patience](Self::patience) has run out.
+    pub(super) fn on_patience_ended(&mut self) {
+        *(if self.phase == Phase::Commit { &mut self.expired_commits } else { &mut self.expired_prepares }) += 1;
+        self.replan(if self.expired_commits < MAX_EXPIRED_COMMITS { Replan::Choose } else { Replan::Order });
     }
 
     /// Notes that a call of part `at` has ended.
