@@ -15,8 +15,8 @@ use scatter_protocol::scan::{Page, PageLimits, RowsBuilder, Scan};
 use scatter_protocol::session::{ListSessions, SessionId, SessionPage};
 use scatter_protocol::time::LogTime;
 use scatter_protocol::txn::{
-    BranchVote, KeyRow, OpResult, Part, ReadPart, ReadPurpose, Step, StepKind, Test, TxnOutcome, TxnRequest, Verdict,
-    Vote,
+    BranchVote, Contents, KeyRow, OpResult, Part, ReadPart, ReadPurpose, Step, StepKind, Test, TxnOutcome, TxnRequest,
+    Verdict, Vote,
 };
 use scatter_protocol::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
@@ -206,12 +206,17 @@ fn scan() -> impl Strategy<Value = Scan> {
     })
 }
 
+fn contents() -> impl Strategy<Value = Contents> {
+    any::<(u32, u128)>().prop_map(|(keys, digest)| Contents { keys, digest })
+}
+
 fn txn_request() -> impl Strategy<Value = TxnRequest> {
-    let step = (key(), any::<u16>(), bytes()).prop_map(|(key, index, value)| Step {
-        key,
-        index,
-        kind: StepKind::If { test: Test::Value { value } },
-    });
+    let test = prop_oneof![
+        bytes().prop_map(|value| Test::Value { value }),
+        (key(), contents()).prop_map(|(end, contents)| Test::Range { end, contents }),
+    ];
+    let step =
+        (key(), any::<u16>(), test).prop_map(|(key, index, test)| Step { key, index, kind: StepKind::If { test } });
     let purpose = prop::sample::select(vec![ReadPurpose::Optimistic, ReadPurpose::Validate, ReadPurpose::Prepared]);
     let read = (key(), prop::collection::vec(step, 0..3), purpose).prop_map(|(key, steps, purpose)| ReadPart {
         key,
@@ -229,6 +234,11 @@ fn txn_outcome() -> impl Strategy<Value = TxnOutcome> {
         Just(TxnOutcome::Blocked),
         any::<u128>().prop_map(|digest| TxnOutcome::Read { revision: Version(1), digest, vote: Box::default() }),
         prop::collection::vec(key(), 0..3).prop_map(|remaining| TxnOutcome::Resolved { remaining }),
+        prop::collection::vec((any::<u16>(), contents()), 0..3)
+            .prop_map(|ranges| TxnOutcome::Scanned { ranges, vote: Box::default() }),
+        Just(TxnOutcome::RangesTooLarge),
+        key().prop_map(|at| TxnOutcome::Divide { at }),
+        key().prop_map(|anchor| TxnOutcome::Anchored { anchor }),
     ]
 }
 
@@ -651,6 +661,18 @@ fn only_version_12_gets_the_end_of_a_gap() {
         let mut reply = with_gap.clone();
         reply.downgrade(version);
         assert_eq!(&reply, expected);
+    }
+}
+
+#[test]
+fn only_version_12_learns_of_a_moved_anchor() {
+    let txn = |outcome| ReplyBody::Txn { outcome, group: GroupId(1), epoch: Epoch::default(), stamp: Version(0) };
+    let anchored = txn(TxnOutcome::Anchored { anchor: Key::new("k").unwrap() });
+    assert_eq!(anchored.to_bytes()[..7], [11, 49, 1, 0, 0, 0, b'k']);
+    for (version, expected) in [(12, anchored.clone()), (11, txn(TxnOutcome::Unknown))] {
+        let mut reply = anchored.clone();
+        reply.downgrade(version);
+        assert_eq!(reply, expected);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Many coordinators compete for a few accounts. The clock stands still, so no timeout can hide a deadlock.
 
-use crate::transactions::fixtures::{add, each, key};
+use crate::transactions::fixtures::{add, each, file, if_folder, key, put_files};
 use crate::transactions::ring::{Ring, txn_outcome};
 use bytes::Bytes;
 use scatter_core::codec::Decode;
@@ -9,7 +9,7 @@ use scatter_core::entry::EntryKind;
 use scatter_core::rng::Rng;
 use scatter_core::serving::Wake;
 use scatter_core::txn::{
-    Action, Call, Coordinator, Delivery, OpResult, Routes, Transaction, TxnCommand, TxnOutcome, TxnRequest,
+    Action, Call, Contents, Coordinator, Delivery, OpResult, Routes, Transaction, TxnCommand, TxnOutcome, TxnRequest,
 };
 use scatter_core::types::GroupId;
 use std::collections::BTreeMap;
@@ -59,8 +59,8 @@ impl Bank {
             let outcome = self.ring.call(&call);
             return self.reply(handle, outcome);
         };
-        let is_prepare = matches!(TxnCommand::from_all(command.clone()), Ok(TxnCommand::Prepare { .. }));
-        if is_prepare && self.ring.queues.waiting() > 0 {
+        let decoded = TxnCommand::from_all(command.clone()).unwrap();
+        if decoded.prepare().is_some_and(|it| it.part.has_ranges() || self.ring.queues.waiting() > 0) {
             self.ring.queues.admit(&self.ring.applier, group, command, handle, wait_of(&call), self.ring.now);
             self.wake();
         } else {
@@ -127,10 +127,15 @@ fn transfer(rng: &mut Rng) -> Transaction {
     transaction
 }
 
-/// Keeps all clients busy, then lets them finish. Returns the number of transactions that each has completed.
-fn run(seed: u64, mut next: impl FnMut(usize) -> Transaction) -> [usize; CLIENTS] {
+/// Returns a ring in which four groups share the accounts. The range of one wraps around.
+fn branches() -> Ring {
     let mut ring = Ring::new(&[1, 3, 6, 8]);
     ring.merge(ring.owner(&key(9)).unwrap());
+    ring
+}
+
+/// Keeps all clients busy, then lets them finish. Returns the number of transactions that each has completed.
+fn run(ring: Ring, seed: u64, mut next: impl FnMut(usize) -> Transaction) -> [usize; CLIENTS] {
     let (running, network, received, proposed) = Default::default();
     let mut bank = Bank { ring, rng: Rng::new(seed), running, completed: [0; CLIENTS], network, received, proposed };
     for round in 0..2 * ROUNDS {
@@ -152,7 +157,7 @@ fn run(seed: u64, mut next: impl FnMut(usize) -> Transaction) -> [usize; CLIENTS
 fn equal_clients_get_similar_shares() {
     for seed in 0..4 {
         let mut rng = Rng::new(seed + 100);
-        let completed = run(seed, |_| transfer(&mut rng));
+        let completed = run(branches(), seed, |_| transfer(&mut rng));
         let (slowest, fastest) = (completed.iter().min().unwrap(), completed.iter().max().unwrap());
         assert!(3 * slowest >= *fastest, "seed {seed}: {completed:?}");
     }
@@ -163,7 +168,26 @@ fn equal_clients_get_similar_shares() {
 fn no_transaction_starves() {
     for seed in 0..6 {
         let own = |client: usize| transfer(&mut Rng::new(100 * seed + client as u64));
-        let completed = run(seed, |client| if client == 0 { read_all() } else { own(client) });
+        let completed = run(branches(), seed, |client| if client == 0 { read_all() } else { own(client) });
         assert!(completed.iter().all(|count| *count >= 3), "seed {seed}: {completed:?}");
+    }
+}
+
+/// Each writer's key lies in the span of every scan, so a lock that is taken out of order closes a cycle.
+#[test]
+fn scans_that_write_do_not_deadlock() {
+    for (seed, boundaries) in [(0, &[][..]), (1, &["f", "m"])] {
+        let mut ring = Ring::new(&[]);
+        boundaries.iter().for_each(|name| ring.split(&file(name)));
+        let completed = run(ring, seed, |client| {
+            let name = ["c", "f", "p", "x"][client / 4];
+            match client % 4 {
+                0 => if_folder(Contents::default(), &[]),
+                1 => put_files(&[name]),
+                2 => put_files(&["a", name]),
+                _ => if_folder(Contents::default(), &[name]),
+            }
+        });
+        assert!(completed.iter().all(|count| *count >= 2), "{boundaries:?}: {completed:?}");
     }
 }

@@ -10,19 +10,21 @@ use scatter_core::attributes::Attributes;
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::command::{Command, CommandOutcome, Idempotency, Outcome};
 use scatter_core::entry::EntryKind;
-use scatter_core::group::txn::{CommitRecord, Intent};
+use scatter_core::group::txn::{CommitRecord, Intent, SpanLock};
 use scatter_core::ring::Key;
 use scatter_core::store::{Read, Visit};
 use scatter_core::time::LogTime;
 use scatter_core::txn::{
-    Action, Branch, BranchVote, Commit, Decision, KeyRow, OpError, OpErrorKind, OpResult, Part, Prepare, ReadPart,
-    ReadPurpose, Step, StepKind, Test, Transaction, TxnCommand, TxnId, TxnOutcome, TxnRequest, Verdict, Vote,
+    Action, Branch, BranchVote, Commit, Contents, Decision, KeyRow, OpError, OpErrorKind, OpResult, Part, Prepare,
+    ReadPart, ReadPurpose, Seen, Span, Step, StepKind, Test, Transaction, TxnCommand, TxnId, TxnOutcome, TxnRequest,
+    Verdict, Vote,
 };
 use scatter_core::types::{ClientId, Version};
 use std::fmt::Debug;
 
 pub(crate) const ATTEMPT: TxnId = TxnId { client_id: ClientId(1), lane: 2, sequence: 3, revision: Version(4) };
 pub(crate) const DECISION: Option<Decision> = Some(Decision { version: Version(7), branch: Branch::Else });
+const CONTENTS: Contents = Contents { keys: 3, digest: 8 };
 
 /// Parses a layout. `n` is a byte, `n:w` is a little-endian integer of `w` bytes, and `'s` is a string with its length.
 pub(crate) fn layout(text: &str) -> Vec<u8> {
@@ -63,13 +65,15 @@ fn vote() -> Vote {
 
 fn commands() -> Vec<(TxnCommand, &'static str)> {
     let (id, prepared) = (ATTEMPT, vec![vec![named("p")]]);
-    let idempotency = Some(Idempotency { key: "i".into(), method: b'T', digest: 8 });
+    let claimed = Idempotency { key: "i".into(), method: b'T', digest: 8 };
+    let idempotency = Some(claimed.clone());
     let commit =
         Commit { id, anchor: named("k"), idempotency, part: part(), prepared, revision: Version(6), vote: vote() };
     let prepare = Prepare { id, anchor: named("a"), timeout_ms: 1_000, part: part() };
     vec![
         (TxnCommand::Commit { commit }, "17 ID 'k 1 'i 84 8:16 PART 1:4 1:4 'p 6:8 VOTE"),
-        (TxnCommand::Prepare { prepare }, "16 ID 'a 1000:4 PART"),
+        (TxnCommand::Prepare { prepare: prepare.clone() }, "16 ID 'a 1000:4 PART"),
+        (TxnCommand::Claim { prepare, idempotency: claimed }, "22 ID 'a 1000:4 PART 'i 84 8:16"),
         (TxnCommand::Resolve { id, decision: DECISION, keys: vec![named("k")] }, "18 ID 1 7:8 2 1:4 'k"),
         (TxnCommand::Abort { id, anchor: named("k") }, "19 ID 'k"),
         (TxnCommand::Forget { records: vec![(named("k"), id)] }, "20 1:4 'k ID"),
@@ -93,6 +97,10 @@ fn outcomes() -> Vec<(TxnOutcome, &'static str)> {
         (TxnOutcome::Unsupported, "42"),
         (TxnOutcome::Resolved { remaining: vec![named("k")] }, "43 1:4 'k"),
         (TxnOutcome::Settled { decision: DECISION }, "44 1 7:8 2"),
+        (TxnOutcome::Scanned { ranges: vec![(2, CONTENTS)], vote: vote().into() }, "46 1:4 2:2 3:4 8:16 VOTE"),
+        (TxnOutcome::RangesTooLarge, "47"),
+        (TxnOutcome::Divide { at: named("k") }, "48 'k"),
+        (TxnOutcome::Anchored { anchor: named("k") }, "49 'k"),
     ]
 }
 
@@ -127,6 +135,14 @@ fn outcomes_keep_their_layout() {
     pin(OpResult::Got { row: Some(row) }, "2 1 7:8 8:8 1 9:8 'v");
     pin(vec![OpResult::Put, OpResult::Omitted, OpResult::Added { number: -2 }], "3:4 1 3 5 -2:8");
     pin(vec![OpErrorKind::NotANumber, OpErrorKind::ReadsTooLarge], "2:4 1 3");
+}
+
+#[test]
+fn spans_keep_their_layout() {
+    let span = Span { start: named("d/"), end: named("d0") };
+    pin(Test::Range { end: named("d0"), contents: CONTENTS }, "7 'd0 3:4 8:16");
+    pin(SpanLock { span: span.clone(), id: ATTEMPT, continues: true }, "'d/ 'd0 ID 1");
+    assert_eq!(Seen { span, contents: CONTENTS }.token(), layout("1 'd/ 'd0 3:4 8:16"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use scatter_core::attributes::Lifetime;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::ring::Key;
-use scatter_core::txn::{Action, Commit, Part, Prepare, Transaction, TxnCommand, TxnId, Vote};
+use scatter_core::txn::{Action, Commit, Contents, Part, Prepare, Test, Transaction, TxnCommand, TxnId, Vote};
 use scatter_core::types::{ClientId, Version};
 use std::sync::LazyLock;
 
@@ -41,6 +41,22 @@ pub(crate) fn add(by: i64) -> Action {
 /// Returns a transaction that runs `action` on each key.
 pub(crate) fn each(indexes: &[usize], action: Action) -> Transaction {
     Transaction { then: indexes.iter().map(|index| (key(*index), action.clone())).collect(), ..Transaction::default() }
+}
+
+/// Returns a key in the folder `d/`.
+pub(crate) fn file(name: &str) -> Key {
+    Key::new(format!("d/{name}")).unwrap()
+}
+
+/// Returns a transaction that puts these files.
+pub(crate) fn put_files(names: &[&str]) -> Transaction {
+    Transaction { then: names.iter().map(|name| (file(name), put("v"))).collect(), ..Transaction::default() }
+}
+
+/// Returns a transaction that puts these files if the folder has these contents.
+pub(crate) fn if_folder(contents: Contents, names: &[&str]) -> Transaction {
+    let test = Test::Range { end: Key::new("d0").unwrap(), contents };
+    Transaction { conditions: vec![(file(""), test)], ..put_files(names) }
 }
 
 /// Returns a `Prepare` whose anchor is key 9.

@@ -18,11 +18,11 @@ fn locked(indexes: &[usize]) -> Ring {
     ring
 }
 
-fn admit(ring: &mut Ring, client: u64, command: &TxnCommand) {
+pub(super) fn admit(ring: &mut Ring, client: u64, command: &TxnCommand) {
     ring.queues.admit(&ring.applier, FIRST, command.to_bytes(), client, WAIT, ring.now);
 }
 
-fn park(ring: &mut Ring, client: u64, command: &impl Encode) {
+pub(super) fn park(ring: &mut Ring, client: u64, command: &impl Encode) {
     ring.queues.park(&ring.applier, FIRST, &command.to_bytes(), client, WAIT, ring.now);
 }
 
@@ -31,7 +31,7 @@ fn park_read(ring: &mut Ring, client: u64, index: usize) {
 }
 
 /// Applies the woken commands, none of which may be blocked. Returns their clients.
-fn propose(ring: &mut Ring) -> Vec<u64> {
+pub(super) fn propose(ring: &mut Ring) -> Vec<u64> {
     let woken = ring.queues.take_woken().into_iter().map(|(group, client, wake)| {
         let Wake::Propose(command) = wake else { panic!("client {client} got {wake:?}") };
         assert!(!matches!(ring.append(group, EntryKind::Commands, &vec![command])[0], CommandOutcome::Blocked(_)));
@@ -46,7 +46,7 @@ fn after_release(ring: &mut Ring, client: u64, indexes: &[usize]) -> Vec<u64> {
 }
 
 #[track_caller]
-fn assert_empty(ring: &Ring) {
+pub(super) fn assert_empty(ring: &Ring) {
     assert_eq!((ring.queues.waiting(), ring.queues.deadline()), (0, None));
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the transaction, cut, watch and session protocols on real state machines, without consensus or a network.
 
+mod anchors;
 mod checks;
 mod commands;
 mod contention;
@@ -16,5 +17,6 @@ mod records;
 mod resolver;
 mod ring;
 mod sizes;
+mod spans;
 mod specification;
 mod usage;

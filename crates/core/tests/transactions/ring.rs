@@ -55,6 +55,10 @@ impl Routes for Ring {
     fn is_responsive(&self, _: &Key) -> bool {
         true
     }
+
+    fn owner_end(&self, key: &Key) -> Option<Key> {
+        self.state(self.owner(key)?).served_until(&key.position())??.key()
+    }
 }
 
 impl Ring {

@@ -42,6 +42,7 @@ impl Specification {
             Test::AtLeast { bound } => self.number(key).is_some_and(|number| number >= *bound),
             Test::AtMost { bound } => self.number(key).is_some_and(|number| number <= *bound),
             Test::Meta { meta } => row.map_or(&[][..], |row| row.attributes.meta()) == meta,
+            Test::Range { .. } => unreachable!("the strategies generate no ranges"),
         }
     }
 
