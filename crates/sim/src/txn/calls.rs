@@ -211,6 +211,9 @@ impl World {
             self.retry_call(call, 200 * MILLISECOND);
             return Ok(());
         }
+        if matches!(response, Response::Txn(_, TxnOutcome::Prepared { .. })) {
+            self.split_folder()?;
+        }
         if !self.txn_fault(self.plan.txn.loss_permille) {
             return self.end_call(call, Some(response));
         }

@@ -10,15 +10,16 @@ use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Outcome};
-use scatter_core::ring::Key;
+use scatter_core::ring::{Key, KeyRange};
 use scatter_core::scan::{Page, Scan};
 use scatter_core::session::{Binding, Permit};
 use scatter_core::time::{Instant, nanos};
 use scatter_core::txn::{
-    Coordinator, Delivery, INTENT_TIMEOUT, OpResult, RESPONSIVE_FOR, Routes, TxnFailure, TxnId, TxnOutcome,
+    Contention, Coordinator, Delivery, INTENT_TIMEOUT, OpResult, RESPONSIVE_FOR, Routes, TxnFailure, TxnId, TxnOutcome,
 };
 use scatter_core::types::{ClientId, GroupId, Version};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest timeout of an ordinary operation.
@@ -27,6 +28,9 @@ const MAX_TIMEOUT: Time = 8 * SECOND;
 /// The timeout of clients that compete without think time. It lets an older client double its intent timeout until that
 /// covers the wait for locks.
 pub(super) const RIVAL_TIMEOUT: Time = 60 * SECOND;
+
+/// The heat of a key that a client wrongly considers hot.
+const MISLEADING_HEAT: usize = 32;
 
 /// The next activity of a simulated client.
 #[derive(Clone, Debug)]
@@ -52,11 +56,28 @@ struct RoutingCache {
     /// The groups that have replied recently, with the time of the reply. `None` models a client of an older release,
     /// which assumes that all groups are available.
     responsive: Option<BTreeMap<GroupId, Time>>,
+    /// The range of each group. It is empty in a run without spans, where `owners` has all keys.
+    ranges: Vec<(KeyRange, GroupId)>,
+    contention: Option<Arc<Contention>>,
+}
+
+impl RoutingCache {
+    fn range_of(&self, key: &Key) -> Option<&(KeyRange, GroupId)> {
+        self.ranges.iter().find(|(range, _)| range.contains(&key.position()))
+    }
 }
 
 impl Routes for RoutingCache {
     fn owner(&self, key: &Key) -> Option<GroupId> {
-        self.owners.get(key).copied()
+        self.owners.get(key).copied().or_else(|| Some(self.range_of(key)?.1))
+    }
+
+    fn owner_end(&self, key: &Key) -> Option<Key> {
+        self.range_of(key).filter(|(range, _)| !range.is_whole())?.0.end.key()
+    }
+
+    fn contention(&self) -> Option<Arc<Contention>> {
+        self.contention.clone()
     }
 
     fn is_responsive(&self, key: &Key) -> bool {
@@ -142,6 +163,23 @@ impl World {
     fn refresh_routes(&mut self, client: usize) {
         let owners = self.txn.keys.iter().filter_map(|key| Some((key.clone(), self.server_of(&key.position())?)));
         self.txn.clients[client].routes.owners = owners.collect();
+        if self.plan.has_spans() {
+            let range = |group| Some((self.observer.newest(group)?.range.clone(), group));
+            let ranges = self.groups().into_iter().filter_map(range).collect();
+            let Client { routes, script, .. } = &mut self.txn.clients[client];
+            routes.ranges = ranges;
+            // The scenarios that hold calls back rely on their order.
+            if !matches!(script, Script::Hold) {
+                routes.contention.get_or_insert_default();
+            }
+        }
+    }
+
+    /// Makes a client consider one random key hot. Clients then choose different anchors, also for one idempotency key.
+    fn mislead(&mut self, client: usize) {
+        let contention = Contention::default();
+        contention.note_conflict(std::iter::repeat_n(self.txn.random.pick(&self.txn.keys), MISLEADING_HEAT));
+        self.txn.clients[client].routes.contention = Some(Arc::new(contention));
     }
 
     pub(super) fn start_operation(&mut self, client: usize) {
@@ -153,6 +191,9 @@ impl World {
         };
         if self.txn.random.permille(100) {
             self.refresh_routes(client);
+        }
+        if self.plan.has_spans() && self.txn_fault(300) {
+            self.mislead(client);
         }
         self.start_job(client, job);
     }

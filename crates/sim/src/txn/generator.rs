@@ -40,7 +40,8 @@ impl World {
         let key = self.txn.random.pick(&self.txn.keys).clone();
         match self.txn.random.below(100) {
             0..40 => {
-                let original = self.txn.random.permille(250).then_some(self.txn.oracle.invocations.len());
+                let keyed_permille = if self.plan.has_spans() { 600 } else { 250 };
+                let original = self.txn.random.permille(keyed_permille).then_some(self.txn.oracle.invocations.len());
                 Job::Txn(self.draw_transaction(true), original)
             }
             40..45 => self.draw_repeat(),
@@ -112,6 +113,7 @@ impl World {
         if self.plan.has_ranges() && self.txn.random.permille(750) {
             self.extend_transaction(&mut transaction);
         }
+        self.add_range_conditions(&mut transaction);
         transaction
     }
 

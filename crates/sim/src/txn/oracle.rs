@@ -12,13 +12,14 @@ mod entries;
 mod journal;
 mod ranges;
 mod sessions;
+mod spans;
 
 use super::CoordinationCounts;
 use super::specification::{
     Change, Ending, Rows, changes_of, comparable, in_cut, replayed, run_transaction, run_write,
 };
 use crate::history::Time;
-use crate::invariants::{CheckResult, require};
+use crate::invariants::{CheckResult, InvariantViolation, require};
 use scatter_core::attributes::{Lifetime, OnEnd};
 use scatter_core::command::{Operation, Outcome};
 use scatter_core::ring::Key;
@@ -88,6 +89,9 @@ pub(super) struct Oracle {
     writes: BTreeMap<TxnId, Option<Outcome>>,
     /// The intents that must exist, according to the outcomes of all commands.
     locks: BTreeSet<(Key, TxnId)>,
+    spans: spans::SpanLocks,
+    /// The first invocation that has claimed each idempotency key for a moved anchor, by the key's first invocation.
+    claims: BTreeMap<usize, usize>,
     /// The number of `Expire` entries that have named each locked key since it was last prepared.
     futile_expiries: BTreeMap<Key, u32>,
     /// The last slot of each group that the oracle has processed.
@@ -173,7 +177,10 @@ impl Oracle {
         let text = || format!("the result {ending:?} of {transaction:?}, which was executed as {execution:?}");
         let is_same = |it: &Execution| self.invocations[it.invocation].transaction == *transaction;
         if ending == Err(TxnFailure::IdempotencyMismatch) {
-            return require(80, execution.is_some_and(|it| !is_same(it)), text);
+            // A claim binds the idempotency key to its transaction, even if that never commits.
+            let claim = self.claims.get(&original.unwrap_or(index));
+            let owner = execution.map(|it| &it.invocation).or(claim);
+            return require(80, owner.is_some_and(|it| self.invocations[*it].transaction != *transaction), text);
         }
         if ending == Err(TxnFailure::SessionNotFound) {
             require(97, transaction.session().is_some_and(|id| self.has_ended(id)), text)?;
@@ -182,7 +189,8 @@ impl Oracle {
             return require(80, execution.is_none_or(|it| it.invocation != index), text);
         }
         if transaction.is_read_only() {
-            return self.check_read(*since, |rows| self.run(rows, transaction, Version(0)).0 == ending, text);
+            let checked = self.check_read(*since, |rows| self.run(rows, transaction, Version(0)).0 == ending, text);
+            return checked.map_err(|it| InvariantViolation { number: spans::invariant_of(transaction), ..it });
         }
         let explains = |it: &Execution| {
             let mut endings = it.endings.iter().cloned();
@@ -202,7 +210,7 @@ impl Oracle {
         (comparable_ending(ending), changes)
     }
 
-    /// Executes a transaction at its commit point.
+    /// Executes a transaction at its commit point. I155: its range conditions are judged by the contents at that point.
     fn commit(&mut self, commit: &Commit, verdict: &Verdict, now: Time) -> CheckResult {
         let (attempt, invocation) = (commit.id, self.attempts[&commit.id]);
         let Invocation { transaction, original, is_rejected, since } = &self.invocations[invocation];
@@ -219,7 +227,7 @@ impl Oracle {
         require(80, !is_rejected, || format!("{attempt:?} commits after it was reported as not applied"))?;
         let runs = self.current.possibilities().map(|rows| self.run(&rows, transaction, verdict.version));
         let (endings, mut changes): (Vec<_>, Vec<_>) = runs.filter(|(ending, _)| agrees(ending, verdict)).unzip();
-        require(79, !endings.is_empty(), || {
+        require(spans::invariant_of(transaction), !endings.is_empty(), || {
             format!("{attempt:?} decides {transaction:?} as {verdict:?} in the state {:?}", self.current)
         })?;
         self.executions.insert(original, Execution { invocation, attempt, verdict: verdict.clone(), endings });

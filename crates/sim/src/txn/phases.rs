@@ -96,7 +96,7 @@ impl World {
             Job::Write(Operation::Put { key: shared.clone(), value: "1".into(), ttl_ms, condition: Condition::Always })
         };
         for _ in 0..RIVALS {
-            let job = Job::unconditional([(shared.clone(), Action::Get), (anchor.clone(), Action::Delete)]);
+            let job = self.shared_lock_job(&shared, &anchor);
             self.add_txn_client(Script::Repeat(job, 200 * MILLISECOND));
         }
         self.idle_for(SECOND)?;

@@ -20,7 +20,7 @@ use scatter_core::ring::{Key, Position};
 use scatter_core::serving::{ReadBasis, Wake};
 use scatter_core::time::{Instant, LogTime, nanos};
 use scatter_core::txn::{MAX_LOCK_WAIT, TxnCommand, TxnOutcome};
-use scatter_core::types::GroupId;
+use scatter_core::types::{FeatureLevel, GroupId};
 use scatter_core::watch::{Poll, Subscription};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -116,9 +116,16 @@ impl World {
         let (wait_until, read) = (clock.after(wait), ReadState::default());
         let open = OpenRequest { from, group, request: request.clone(), wait_until, read, is_abandoned: false };
         process.txn.open.insert(attempt, open);
-        let is_prepare = |it: &Bytes| matches!(TxnCommand::from_all(it.clone()), Ok(TxnCommand::Prepare { .. }));
+        let decoded = if let Request::Command(it, _) = &request { TxnCommand::from_all(it.clone()).ok() } else { None };
+        let is_old = process.applier.state(group).is_some_and(|state| state.feature_level < FeatureLevel::HISTORY);
+        let prepare = decoded.as_ref().and_then(TxnCommand::prepare);
+        let must_queue = prepare.is_some_and(|it| it.part.has_ranges() || process.services.locks.waiting() > 0);
         match request {
-            Request::Command(command, _) if process.services.locks.waiting() > 0 && is_prepare(&command) => {
+            Request::Command(..) if is_old && decoded.as_ref().is_some_and(TxnCommand::claims_or_has_ranges) => {
+                self.txn.counts.count("claims and ranges below their level", 1);
+                self.respond(host, attempt, Response::Txn(group, TxnOutcome::Unsupported));
+            }
+            Request::Command(command, _) if must_queue => {
                 self.queue_work(host, Work::Txn(TxnWork::Admit(attempt, command)));
             }
             Request::Command(command, _) => return self.propose_attempt(host, group, attempt, command),

@@ -7,7 +7,7 @@ use scatter_core::ring::Key;
 use scatter_core::scan;
 use scatter_core::time::LogTime;
 use scatter_core::txn::{
-    Action, Branch, KeyRow, OpError, OpErrorKind, OpResult, Test, Transaction, TxnFailure, TxnResult,
+    Action, Branch, Contents, KeyRow, OpError, OpErrorKind, OpResult, Span, Test, Transaction, TxnFailure, TxnResult,
 };
 use scatter_core::types::Version;
 use std::collections::BTreeMap;
@@ -72,8 +72,17 @@ pub(super) fn number(row: Option<&KeyRow>) -> Option<i64> {
     row.map_or(Some(0), |row| String::from_utf8_lossy(&row.value).parse().ok())
 }
 
-fn passes(test: &Test, row: Option<&KeyRow>) -> bool {
+pub(super) fn contents_of(rows: &Rows, span: &Span) -> Contents {
+    let mut contents = Contents::default();
+    let inside = rows.iter().filter(|(key, _)| span.start <= **key && **key < span.end);
+    inside.for_each(|(key, row)| contents.include(key.bytes(), row.version));
+    contents
+}
+
+fn passes(rows: &Rows, key: &Key, test: &Test) -> bool {
+    let row = rows.get(key);
     match test {
+        Test::Range { end, contents } => contents_of(rows, &Span { start: key.clone(), end: end.clone() }) == *contents,
         Test::Version { version } => row.map(|row| row.version) == Some(*version),
         Test::Exists { exists } => row.is_some() == *exists,
         Test::Value { value } => row.map(|row| &row.value) == Some(value),
@@ -85,7 +94,7 @@ fn passes(test: &Test, row: Option<&KeyRow>) -> bool {
 
 /// Returns the result and the writes of a transaction that commits with `version`.
 pub(super) fn run_transaction(rows: &Rows, transaction: &Transaction, version: Version) -> (Ending, Vec<Change>) {
-    let failed = transaction.conditions.iter().position(|(key, test)| !passes(test, rows.get(key)));
+    let failed = transaction.conditions.iter().position(|(key, test)| !passes(rows, key, test));
     let (branch, operations) =
         if failed.is_none() { (Branch::Then, &transaction.then) } else { (Branch::Else, &transaction.otherwise) };
     let (mut results, mut changes) = (Vec::new(), Vec::new());

@@ -50,6 +50,11 @@ impl World {
     fn observe_command(&mut self, host: usize, group: GroupId, bytes: Bytes, outcome: &CommandOutcome) -> CheckResult {
         if let Ok(command) = TxnCommand::from_all(bytes.clone()) {
             self.note([50, group.0, 0], || format!("group {group} applies {command:?}: {outcome:?}"));
+            if self.plan.has_spans()
+                && let CommandOutcome::Txn(outcome) = outcome
+            {
+                self.txn.oracle.follow_spans_and_claims(&command, outcome, &self.txn.keys);
+            }
             return self.txn.oracle.on_command(command, outcome, &self.hosts[host].disk.store, self.now);
         }
         if let (Ok(Command { lane: Some(id), operation, .. }), CommandOutcome::Write(outcome)) =
@@ -97,6 +102,7 @@ impl World {
                 format!("host {host} stores {key:?} in group {group} as {stored:?}, not {expected:?}")
             })?;
         }
+        oracle.compare_spans(machine)?;
         oracle.compare_sessions(machine, self.now)
     }
 }
@@ -110,7 +116,10 @@ impl Oracle {
         now: Time,
     ) -> CheckResult {
         match (command, outcome) {
-            (TxnCommand::Prepare { prepare }, CommandOutcome::Txn(TxnOutcome::Prepared { revision, .. })) => {
+            (
+                TxnCommand::Prepare { prepare } | TxnCommand::Claim { prepare, .. },
+                CommandOutcome::Txn(TxnOutcome::Prepared { revision, .. }),
+            ) => {
                 for key in prepare.part.keys() {
                     self.allow_expiry(key, now);
                     self.release(key, Some(*revision), store, now)?;
@@ -118,9 +127,10 @@ impl Oracle {
                     self.futile_expiries.remove(key);
                 }
             }
-            (TxnCommand::Prepare { prepare }, CommandOutcome::Blocked(_)) => {
+            (TxnCommand::Prepare { prepare } | TxnCommand::Claim { prepare, .. }, CommandOutcome::Blocked(_)) => {
                 let mut others = self.locks.iter().filter(|(_, id)| *id != prepare.id);
                 let has_rival = others.any(|(locked, _)| prepare.part.keys().any(|key| key == locked));
+                let has_rival = has_rival || self.has_span_conflict(&prepare);
                 require(83, has_rival, || format!("{prepare:?} is blocked, but no other attempt holds its keys"))?;
             }
             (TxnCommand::Resolve { id, keys, .. }, CommandOutcome::Txn(TxnOutcome::Resolved { remaining })) => {

@@ -80,7 +80,7 @@ impl World {
     pub(crate) fn lock_session_key(&mut self, key: &Key, anchor: &Key) -> CheckResult {
         let session = self.hold_lock(key, SHORT_TTL)?;
         for _ in 0..RIVALS {
-            let job = Job::unconditional([(key.clone(), Action::Get), (anchor.clone(), Action::Delete)]);
+            let job = self.shared_lock_job(key, anchor);
             self.add_txn_client(Script::Repeat(job, 200 * MILLISECOND));
         }
         self.idle_for(SECOND)?;
