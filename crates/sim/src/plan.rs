@@ -17,6 +17,7 @@ mod overload;
 mod ranges;
 mod rollbacks;
 mod short_lived;
+mod spans;
 mod transactions;
 
 pub use coordination::CoordinationPlan;
@@ -123,6 +124,8 @@ profiles! {
     Ranges => "ranges", 10;
     /// The ranges profile without unsafe recovery, with followers that take continuous backups.
     Backups => "backups", 5;
+    /// The transactions or ranges profile, with range conditions and moved anchors.
+    Spans => "spans", 10;
     /// Hosts become slow but stay alive.
     Degraded => "degraded", 1;
     /// A disk is restored from a snapshot, the cluster is copied, or a node could found a second cluster.
@@ -377,6 +380,7 @@ impl Plan {
             Profile::Coordination => coordination::draw(plan_seed),
             Profile::Ranges => ranges::draw(plan_seed),
             Profile::Backups => backups::draw(plan_seed),
+            Profile::Spans => spans::draw(plan_seed),
             Profile::Degraded => degraded::draw(plan_seed),
             Profile::Copies => copies::draw(plan_seed),
             Profile::Rollbacks => rollbacks::draw(plan_seed),

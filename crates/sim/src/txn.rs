@@ -17,6 +17,7 @@ mod ranges;
 mod reads;
 mod service;
 mod sessions;
+mod spans;
 mod specification;
 mod watches;
 
@@ -86,7 +87,8 @@ impl Transactions {
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let beside = |index| Key::new([key_of(index).bytes(), &b".t"[..]].concat()).ok();
-        let mut keys: Vec<Key> = (0..plan.keys).filter_map(beside).collect();
+        let key = |index| if plan.has_spans() { Some(spans::adjacent_key(index)) } else { beside(index) };
+        let mut keys: Vec<Key> = (0..plan.keys).filter_map(key).collect();
         keys.sort_by(Key::ring_cmp);
         Self {
             random: Random::new(plan.seed ^ SALT),

@@ -264,6 +264,22 @@ fn range_reads_and_attributes_are_exercised() {
 }
 
 #[test]
+fn range_conditions_and_moved_anchors_are_exercised() {
+    let wanted = [
+        "claims",
+        "commits at moved anchors",
+        "false range conditions",
+        "followed anchors",
+        "pieces of divided ranges",
+        "read-only transactions with ranges",
+        "true conditions on empty ranges",
+        "true conditions on unchanged ranges",
+        "writes inside own ranges",
+    ];
+    must_exercise(Profile::Spans, &wanted, 13..=200);
+}
+
+#[test]
 fn rollbacks_are_exercised() {
     let wanted = ["forks", "held witnesses", "polls of lost cursors", "polls after a clean restart"];
     must_exercise(Profile::Rollbacks, &wanted, 13..=100);
@@ -310,6 +326,7 @@ fn runs_are_deterministic() {
         Profile::Coordination,
         Profile::Ranges,
         Profile::Backups,
+        Profile::Spans,
     ] {
         let first = run(77, Some(profile), true);
         let second = run(77, Some(profile), true);

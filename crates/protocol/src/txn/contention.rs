@@ -51,7 +51,7 @@ impl Contention {
     }
 
     /// Counts a conflict on one of these keys. The innocent ones fade unless they are used as often.
-    pub(super) fn note_conflict<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
+    pub fn note_conflict<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
         let mut table = self.table();
         for key in keys.map(hash) {
             if table.heat.len() < MAX_KEYS || table.heat.contains_key(&key) {

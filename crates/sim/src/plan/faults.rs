@@ -163,7 +163,8 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
         | Profile::Cuts
         | Profile::Coordination
         | Profile::Ranges
-        | Profile::Backups => vec![
+        | Profile::Backups
+        | Profile::Spans => vec![
             Triggered,
             Triggered,
             Triggered,

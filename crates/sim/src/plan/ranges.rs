@@ -22,6 +22,6 @@ pub(super) fn draw(seed: u64) -> Plan {
 impl Plan {
     /// Returns true if the run has range reads and extended puts.
     pub(crate) fn has_ranges(&self) -> bool {
-        matches!(self.profile, Profile::Ranges | Profile::Backups)
+        matches!(self.profile, Profile::Ranges | Profile::Backups) || self.has_spans() && self.coordination.is_some()
     }
 }
