@@ -11,7 +11,7 @@ import pytest
 
 from harness import TIMEOUT, TOP, until
 from proxy import Proxy, refusal
-from scatter_client import Client, If, UnknownOutcomeError
+from scatter_client import Client, If, Op, UnknownOutcomeError
 from secure_cluster import SecureCluster
 
 
@@ -62,23 +62,34 @@ def test_an_address_has_one_owner(school: Any, client: Client) -> None:
     assert [(entry.key, entry.value) for entry in client.scan("emails/")] == [("emails/new", owner.encode())]
 
 
-@pytest.mark.parametrize(("student", "classes"), [("guarded", 5), ("unguarded", 6)])
-def test_the_limit_holds_only_with_the_guard_key(student: str, classes: int) -> None:
-    code = blocks("modelling.md")
-    school = load(code if student == "guarded" else re.sub(r'.*txn\..*"guard".*\n', "", code))
-    assert all(school.enrol(student, course) for course in "abcd")
-    scan = school.classes_of
+def test_an_ordered_index_follows_its_records(school: Any) -> None:
+    for student, credits in [("ada", 5), ("bob", 9), ("c/d", 10), ("eve", 9), ("ada", 100), ("ada", 100)]:
+        school.set_credits(student, credits)
+    assert school.best_students(9) == ["ada", "c/d", "eve", "bob"]
+    assert school.best_students(2) == ["ada", "c/d"]
 
-    def scan_and_lose_the_race(name: str) -> Any:
-        found, school.classes_of = scan(name), scan
-        assert school.enrol(name, "rival")
-        return found
 
-    school.classes_of = scan_and_lose_the_race
-    school.enrol(student, "late")
-    assert len(scan(student)) == classes
-    school.drop(student, "a")
-    assert len(scan(student)) == classes - 1
+def test_workers_share_the_queue_and_take_over_abandoned_jobs() -> None:
+    queue, jobs = load(blocks("modelling.md")), [b"%02d" % number for number in range(20)]
+    handled: list[bytes] = []
+
+    def handle(job: bytes) -> list[Op]:
+        handled.append(job)
+        return [Op.add(b"results/" + job, 1)]
+
+    def is_drained() -> bool:
+        queue.work(handle)
+        return not any(client.scan("jobs-"))
+
+    with queue.client as client:
+        for job in jobs:
+            queue.submit(job)
+        with client.session(ttl=TIMEOUT) as session, ThreadPoolExecutor(4) as pool:
+            abandoned, is_claimed = queue.claim(session.id)
+            list(pool.map(queue.work, [handle] * 4))
+            assert sorted([*handled, abandoned.value]) == jobs and client.commit([], when=[is_claimed])
+        until(is_drained, "the abandoned job")
+        assert sorted(handled) == jobs and [entry.value for entry in client.scan("results/")] == [b"1"] * len(jobs)
 
 
 def test_a_receipt_makes_a_new_call_safe(school: Any, proxied: Client, proxy: Proxy) -> None:
