@@ -26,7 +26,7 @@ REST :=
 .PHONY: conformance bench paper python-test recipes external-test consul-test deps-test
 .PHONY: test-all test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods book
-.PHONY: go-check go-test javascript-check javascript-test pgo build-basic
+.PHONY: go-check go-test javascript-check javascript-test pgo build-basic files-test
 
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
@@ -232,6 +232,12 @@ chirp-test: deps ## Tests Chirp in Chromium while nodes are killed and groups sp
 	@scripts/tools.sh curl jq >/dev/null
 	@$(WITH_PROGRAMS) exec scripts/browser.sh examples/chirp/tests $(ARGS)
 
+files-test: deps ## Tests examples/files with kills, pauses, splits and merges; ARGS="-s --seconds=600" runs longer
+	@$(BUILD) $(PROGRAMS)
+	@scripts/tools.sh curl >/dev/null
+	@python=$$(scripts/python.sh python/tests/requirements.txt); \
+	    $(WITH_PROGRAMS) exec "$$python/python" -B -m pytest -q -p no:cacheprovider examples/files/tests $(ARGS)
+
 openapi: deps ## Tests a Python client generated from /openapi.json, and the examples of docs/how-to/clients.md
 	@$(BUILD) $(PROGRAMS) --bins --example transfer
 	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); \
@@ -279,7 +285,7 @@ interface-test: deps ## Checks that the public interface is compatible with the 
 lint: ## Lints Python, JavaScript, YAML and the workflow, and checks types
 	@exec scripts/lint.sh
 
-go-check: ## Lints the Go client, and runs its unit tests with the race detector; ARGS goes to go test
+go-check: ## Lints the Go code, and runs its unit tests with the race detector; ARGS goes to go test
 	@exec scripts/go.sh $(ARGS)
 
 javascript-check: ## Lints, type-checks and unit-tests the JavaScript client; ARGS=--write formats and generates types/
