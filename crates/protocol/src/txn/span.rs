@@ -64,7 +64,7 @@ impl Span {
     #[must_use]
     pub fn scan(&self) -> Scan {
         // The end of a partition is not one of its keys.
-        let end = Some(&self.end.bytes()[..]).filter(|_| self.end.partition() == self.start.partition());
+        let end = (self.end.partition() == self.start.partition()).then_some(&self.end.bytes()[..]);
         Scan::between(Some(self.start.bytes()), end).expect("the span is valid")
     }
 }
