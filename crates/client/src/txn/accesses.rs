@@ -49,13 +49,19 @@ impl Accesses {
         stored.extend(page.rows.iter().filter_map(|row| {
             Some((Key::new(row.key.to_vec()).ok()?, Some(Bytes::copy_from_slice(row.value.unwrap_or_default()))))
         }));
-        let mut rows = Vec::new();
+        let (mut rows, mut failure) = (Vec::new(), None);
         while rows.len() < limit
             && let Some((key, value)) = if scan.is_reverse() { stored.pop_last() } else { stored.pop_first() }
         {
             // Without values, only the existence of a sum matters.
-            let value = self.after_writes(&key, value.filter(|_| !keys_only || !self.writes.contains_key(&key)))?;
-            rows.extend(value.map(|value| (key, value)));
+            match self.after_writes(&key, value.filter(|_| !keys_only || !self.writes.contains_key(&key))) {
+                Ok(value) => rows.extend(value.map(|value| (key, value))),
+                Err(error) => {
+                    // An impossible sum depends on the page, which must therefore still be validated.
+                    failure = Some(error);
+                    break;
+                }
+            }
         }
         // Changes beyond the last row cannot affect a scan that has reached its limit.
         if let Some((last, _)) = rows.last().filter(|_| rows.len() == limit)
@@ -74,7 +80,7 @@ impl Accesses {
             }
             self.pages.push(seen);
         }
-        Ok(rows)
+        failure.map_or(Ok(rows), Err)
     }
 
     pub(super) fn deletes_in(&self, span: &Span) -> usize {
@@ -209,6 +215,16 @@ mod tests {
         assert!(run.needs_read(&a) && !run.needs_read(&b));
         let then = [Op::add(&a, 4), Op(b, put("42", Some(7))), Op::put(&c, "2"), Op::put(&d, "text")];
         assert_eq!(run.into_txn(true), Some((Txn::new().then(then), Vec::new())));
+    }
+
+    #[test]
+    fn page_that_makes_a_sum_impossible_is_validated() {
+        let (mut run, counter) = (Accesses::default(), key("d/n"));
+        run.note_read(&key("mode"), None).unwrap();
+        run.add(&counter, i64::MAX).unwrap();
+        let rows = run.note_page(&Scan::prefix("d/").unwrap(), &page(&["d/n"], false), 9, false);
+        assert_eq!(rows, Err(run.failed_add(&counter, OpErrorKind::Overflow)));
+        assert_eq!(run.into_txn(false).map(|(_, conditions)| conditions.len()), Some(2));
     }
 
     #[test]
