@@ -25,15 +25,15 @@ func (r Range) parameters() string {
 
 func (r Range) contains(key string) bool {
 	// A missing bound is that end of the other bound's partition.
-	if bound := cmp.Or(r.Start, r.End); bound != "" && partition(key) != partition(bound) {
+	if bound := cmp.Or(r.Start, r.End); bound != "" && !strings.HasPrefix(key, partitionPrefix(bound)) {
 		return false
 	}
 	return strings.HasPrefix(key, r.Prefix) && key >= r.Start && (r.End == "" || key < r.End)
 }
 
-func partition(key string) string {
+func partitionPrefix(key string) string {
 	name, _, _ := strings.Cut(key, "/")
-	return name
+	return name + "/"
 }
 
 // ScanQuery describes a scan.

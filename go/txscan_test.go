@@ -17,7 +17,7 @@ func (f *fake) scanIn(tx *Tx, query ScanQuery) string {
 
 func TestAScanShowsTheWritesOfItsRun(t *testing.T) {
 	withFake(t, func(f *fake) {
-		f.on(txnRoute, succeed("{}, {}, {}, {}, {}, {}, {}"))
+		f.on(txnRoute, succeed("{}, {}, {}, {}, {}, {}, {}, {}"))
 		f.must(f.client.Transact(f.Context(), func(tx *Tx) error {
 			tx.Put("d/a", []byte("new"))
 			tx.Delete("d/b")
@@ -26,6 +26,7 @@ func TestAScanShowsTheWritesOfItsRun(t *testing.T) {
 			tx.Put("d/f", []byte("replaced"))
 			tx.Put("d/z", []byte("last"))
 			tx.Put("e/a", nil)
+			tx.Put("d", []byte("outside"))
 			// The page without a token is repeated.
 			f.on(scanRoute, pageOf("", "", ""),
 				pageOf("d/b=x d/c=40", "1", "t1"), pageOf("", "2", "t2"), pageOf("d/d=1 d/e=y d/f=z", "", "t3"))
@@ -40,7 +41,7 @@ func TestAScanShowsTheWritesOfItsRun(t *testing.T) {
 			return err
 		}))
 		f.equal(f.seen(txnRoute)[0].steps(), "if unchanged t1; if unchanged t2; if unchanged t3; if unchanged t4; "+
-			"if unchanged t5; put d/a; delete d/b; add d/c 2; add d/d 5; put d/f; put d/z; put e/a")
+			"if unchanged t5; put d; put d/a; delete d/b; add d/c 2; add d/d 5; put d/f; put d/z; put e/a")
 	})
 }
 
