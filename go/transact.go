@@ -41,7 +41,9 @@ func (c *Client) Transact(ctx context.Context, function func(tx *Tx) error, when
 		}
 		timeLeft := c.timeout - started.elapsed()
 		if timeLeft > 0 {
-			held = c.awaitRerun(ctx, held, conflict.key, tx.keys[conflict.key].write != nil, timeLeft)
+			// Without a turn, shorter functions could stop every run before it reaches its write.
+			isStarving := runs > 1 && tx.hasLostInRead && conflict.key != ""
+			held = c.awaitRerun(ctx, held, conflict.key, isStarving || tx.keys[conflict.key].write != nil, timeLeft)
 		}
 		if started.elapsed() >= c.timeout && ctx.Err() == nil {
 			return fmt.Errorf("%w during all %d runs", ErrConflict, runs)
@@ -71,7 +73,7 @@ func (tx *Tx) finish(ctx context.Context, result error, mayYield bool) (*conflic
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	err := tx.err
-	tx.err = errTxEnded
+	tx.err, tx.hasLostInRead = errTxEnded, errors.Is(err, ErrConflict)
 	if refusalKind(err) == addFailed {
 		// Like an error of the function, this one depends on the values that were read.
 		result, err = cmp.Or(result, err), nil

@@ -100,6 +100,25 @@ func TestOnlyARewriteWaitsForATurn(t *testing.T) {
 	})
 }
 
+func TestARunThatKeepsLosingBeforeItsWriteTakesATurn(t *testing.T) {
+	withFake(t, func(f *fake) {
+		f.on(txnRoute, succeed("null"), falseCondition(0), succeed("null"), falseCondition(0),
+			succeed("null"), succeed("null"), succeed("{}"))
+		var hasTurn []bool
+		f.must(f.client.Transact(f.Context(), func(tx *Tx) error {
+			hasTurn = append(hasTurn, f.client.turns.holder("hot") != nil)
+			for _, key := range []string{"hot", "other"} {
+				if _, err := tx.GetMany(f.Context(), key); err != nil {
+					return err
+				}
+			}
+			tx.Put("hot", nil)
+			return nil
+		}))
+		f.equal(hasTurn, "[false false true]")
+	})
+}
+
 func TestThePauseAfterAConflictDoesNotGrow(t *testing.T) {
 	withFake(t, func(f *fake) {
 		const losses = 20

@@ -39,6 +39,8 @@ type Tx struct {
 	reads, scannedKeys int
 	// isConsistent is true if all reads are known to show one moment.
 	isConsistent bool
+	// hasLostInRead is true if a conflict has ended the run early, so that its further writes are unknown.
+	hasLostInRead bool
 	// err prevents the commit and further reads.
 	err error
 }
