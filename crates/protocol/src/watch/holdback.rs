@@ -188,7 +188,8 @@ impl Holdback {
             }
         }
         let early = self.held.iter_mut().flat_map(|held| held.take(blocked)).collect();
-        self.deliver_changes(early, None);
+        // With this start, the parts of a divided event all get the same cursor.
+        self.deliver_changes(early, Some(self.cursor.clone()));
     }
 
     fn deliver_changes(&mut self, changes: Vec<(Change, Attributes)>, start: Option<Arc<Cursor>>) {
@@ -204,7 +205,8 @@ impl Holdback {
     fn deliver(&mut self, event: Arc<Event>) {
         let is_wanted = match event.kind {
             EventKind::Changes => !self.drops_changes,
-            EventKind::Progress => self.phase == Phase::Live,
+            // A mirror takes this event as proof that its published state is current.
+            EventKind::Progress => self.phase == Phase::Live && matches!(self.need, Need::Events(0)),
             // Each further watcher of the reader repeats `Live`.
             EventKind::Reset | EventKind::Live | EventKind::Whole => false,
         };

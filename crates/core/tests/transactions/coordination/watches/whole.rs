@@ -8,7 +8,9 @@ use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
 use scatter_core::scan::Scan;
 use scatter_core::txn::{Routes, Transaction};
-use scatter_core::watch::{Cursor, Event, EventKind, Holdback, MAX_HELD_BYTES, Next, SharedFeed, Start, WatchSpec};
+use scatter_core::watch::{
+    Cursor, Event, EventKind, Holdback, MAX_HELD_BYTES, Next, Parts, SharedFeed, Start, WatchSpec,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -161,6 +163,31 @@ fn changes_beyond_the_limit_pass_without_a_whole_state() {
     assert_eq!(whole.read(&mut ring), ["a"]);
     ring.resolve();
     assert_eq!(whole.read(&mut ring), ["a", "whole"]);
+}
+
+#[test]
+fn progress_does_not_confirm_a_state_that_is_not_whole() {
+    let mut ring = Ring::new(&[5]);
+    let mut whole = Whole::live(&mut ring, 1);
+    commit(&mut ring, each(&[1, 9], put("a")));
+    assert_eq!(whole.read(&mut ring), ["a"]);
+    whole.holdback.push(Arc::new(Event::new(EventKind::Progress, Vec::new(), Arc::default())));
+    assert!(whole.released().is_empty());
+}
+
+#[test]
+fn parts_of_changes_that_overtake_others_keep_the_cursor() {
+    let mut ring = Ring::new(&[5, 9]);
+    let mut whole = Whole::live(&mut ring, MAX_HELD_BYTES);
+    commit(&mut ring, each(&[1, 10], put("a")));
+    commit(&mut ring, each(&[6, 7], put("x")));
+    assert!(whole.read(&mut ring).is_empty());
+    ring.resolve();
+    whole.reader.read(&mut ring);
+    let early = whole.released().remove(0);
+    assert_eq!(describe(&early), "x x");
+    let parts = Parts::new(&early, &Cursor::default()).unwrap();
+    assert_eq!(parts.cursor_after(1).as_ref(), Some(&*early.cursor));
 }
 
 #[test]
