@@ -22,7 +22,7 @@ impl Client {
     ///
     /// The scan must not be reversed, and is linearizable whatever `options.consistency` says. Writes to the range may
     /// pause for about one commit. If the stream is not polled for four minutes, it can fail with [`CutError::Lost`].
-    /// The snapshot is freed when the stream ends or is dropped.
+    /// At the limit on open snapshots, 30 s can suffice. The snapshot is freed when the stream ends or is dropped.
     ///
     /// ```no_run
     /// # async fn example(client: scatter_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -4,7 +4,7 @@ use super::Applier;
 use crate::command::CommandOutcome;
 use crate::cut::{
     BackupRecord, CutAction, CutCursor, CutId, CutOutcome, CutScope, CutView, MAX_ACCOUNT_CUTS, MAX_CUTS,
-    MAX_RANGE_CUTS, MissingView, RestorePointRecord,
+    MAX_RANGE_CUTS, MissingView, RANGE_RENEWAL, RANGE_TTL, RestorePointRecord,
 };
 use crate::entry::Entry;
 use crate::group::{GroupState, StateMachine, TabletMap};
@@ -21,6 +21,12 @@ use std::time::Duration;
 /// The number of freed cuts of each kind that a node remembers, so that a lagging replica does not pin them again.
 const MAX_FREED: usize = 64;
 
+/// Once a node has this many range cuts, it keeps the other slots for accounts that have none.
+const SHARED_RANGE_CUTS: usize = MAX_RANGE_CUTS / 2;
+
+/// A range cut that goes this long without a renewal has probably lost its reader.
+const OVERDUE_AFTER: Duration = RANGE_RENEWAL.saturating_add(Duration::from_secs(30));
+
 /// The TTL of a cut, measured by the node's clock and by log time. The cut expires when either has run out.
 #[derive(Default)]
 struct Lifetime {
@@ -30,11 +36,13 @@ struct Lifetime {
     /// The deadline by each group's log time. These deadlines end an expired cut whose `Pin` the node replays from an
     /// old log. All deadlines must pass, because one group can miss renewals.
     log_deadlines: BTreeMap<GroupId, LogTime>,
+    /// True if [`OVERDUE_AFTER`] had passed at the last [`Applier::expire_cuts`].
+    is_overdue: bool,
 }
 
 impl Lifetime {
     fn restart(&mut self, state: &GroupState, ttl_ms: u32) {
-        (self.ttl, self.deadline) = (Duration::from_millis(ttl_ms.into()), None);
+        (self.ttl, self.deadline, self.is_overdue) = (Duration::from_millis(ttl_ms.into()), None, false);
         self.note_log_deadline(state, ttl_ms);
     }
 
@@ -45,8 +53,10 @@ impl Lifetime {
     }
 
     fn has_expired(&mut self, now: Instant, log_time: impl Fn(GroupId) -> Option<LogTime>) -> bool {
-        now >= *self.deadline.get_or_insert(now.after(self.ttl))
-            || self.log_deadlines.iter().all(|(group, deadline)| log_time(*group) >= Some(*deadline))
+        let deadline = *self.deadline.get_or_insert(now.after(self.ttl));
+        // A TTL above the default announces rare renewals.
+        self.is_overdue = self.ttl <= RANGE_TTL && now.after(self.ttl) >= deadline.after(OVERDUE_AFTER);
+        now >= deadline || self.log_deadlines.iter().all(|(group, deadline)| log_time(*group) >= Some(*deadline))
     }
 }
 
@@ -124,7 +134,7 @@ impl<V> Cuts<V> {
             CutAction::Free { id } => self.free(name(id)),
             _ if done_at.is_none() => {}
             CutAction::ProbeMark { has_views: false, .. } | CutAction::Mark { ttl_ms: 0, .. } => {}
-            CutAction::Probe { id } | CutAction::ProbeMark { id, .. } => return self.refusal(name(id), scope),
+            CutAction::Probe { id } | CutAction::ProbeMark { id, .. } => return self.make_room(name(id), scope),
             // The group has only the anchors of intents in the range.
             CutAction::Pin { held, .. } if scope.is_some_and(|scope| scope.spans_in(&held.served).is_empty()) => {}
             CutAction::Pin { id, decisions, ttl_ms, .. } | CutAction::Mark { id, decisions, ttl_ms, .. } => {
@@ -168,7 +178,7 @@ impl<V> Cuts<V> {
         ttl_ms: u32,
         only_slot: Option<Slot>,
     ) -> Option<CutOutcome> {
-        if let Some(refusal) = self.refusal(name, scope) {
+        if let Some(refusal) = self.make_room(name, scope) {
             return Some(refusal);
         }
         self.open.retain(|other, _| !other.has_request_of(name) || *other == name);
@@ -202,6 +212,19 @@ impl<V> Cuts<V> {
         });
     }
 
+    /// Returns the refusal of a cut, if any. At a limit, a range cut displaces overdue cuts of its user and account.
+    fn make_room(&mut self, name: Name, scope: Option<&CutScope>) -> Option<CutOutcome> {
+        let owner = |scope: &CutScope| (scope.account, scope.user);
+        loop {
+            let refusal = self.refusal(name, scope)?;
+            let (CutOutcome::TooManyCuts { .. }, Some(scope)) = (&refusal, scope) else { return Some(refusal) };
+            let own = self.open.iter().filter(|(_, cut)| cut.scope.as_ref().map(owner) == Some(owner(scope)));
+            let overdue = own.filter(|(other, cut)| cut.lifetime.is_overdue && !other.has_request_of(name));
+            let Some((&oldest, _)) = overdue.min_by_key(|(_, cut)| cut.lifetime.deadline) else { return Some(refusal) };
+            self.open.remove(&oldest);
+        }
+    }
+
     fn refusal(&self, name: Name, scope: Option<&CutScope>) -> Option<CutOutcome> {
         if self.is_over(name) {
             return Some(CutOutcome::Changed);
@@ -210,8 +233,8 @@ impl<V> Cuts<V> {
         let open: Vec<CutId> = others().filter(|(other, _)| other.user == name.user).map(|(it, _)| it.id).collect();
         let is_full = scope.map_or(open.len() >= MAX_CUTS, |scope| {
             let ranges = || others().filter_map(|(_, cut)| cut.scope.as_ref());
-            ranges().count() >= MAX_RANGE_CUTS
-                || ranges().filter(|other| other.account == scope.account).count() >= MAX_ACCOUNT_CUTS
+            let own = ranges().filter(|other| other.account == scope.account).count();
+            own >= MAX_ACCOUNT_CUTS || ranges().count() >= if own == 0 { MAX_RANGE_CUTS } else { SHARED_RANGE_CUTS }
         });
         is_full.then_some(CutOutcome::TooManyCuts { open })
     }

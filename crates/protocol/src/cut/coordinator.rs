@@ -124,7 +124,7 @@ impl CutCoordinator {
         cut.routes.extend(starts);
         cut.routes.sort();
         cut.sweep = Sweep::new(CutAction::Probe { id: cut.id }.within(Some(&scope)), cut.routes.clone());
-        if cut.sweep.asked().len() == 1 {
+        if cut.sweep.asked().len() == 1 || cut.routes.len() == 1 {
             // The range probably lies in one group, so a `PinAlone` replaces all rounds of the first attempt.
             cut.sweep.take_calls();
             let (at, pin) = (scope.scan.edge(), CutAction::PinAlone { id: cut.id, ttl_ms: cut.ttl_ms });

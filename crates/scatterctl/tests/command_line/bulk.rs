@@ -1,9 +1,11 @@
 //! Tests the bulk commands: rate limits, truncated exports, export files and unsupported input formats.
 
+use super::coordination::Run;
 use super::{Server, text};
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -135,6 +137,20 @@ async fn an_export_has_what_the_end_of_the_sessions_would_leave() {
     assert_eq!(log, "skipped 5 keys with a session\nexported 1 key\n");
     server.page("a", None);
     assert_eq!(server.expect(0, &["export", "--no-snapshot"], "").await.1, "exported 1 key\n");
+}
+
+#[tokio::test]
+async fn signal_frees_the_snapshot_even_while_the_output_blocks() {
+    let mut run = Run::start(&["export"]).await;
+    let headers = [("scatter-keys", "1"), ("content-type", "application/json")];
+    let cut = json!({ "id": "c", "parts": [{ "cursor": "p" }] });
+    run.call("POST /v1/cuts").await.reply(201, &headers, cut.to_string());
+    let rows = json!([{ "key": "a", "value": "v" }, { "key": "b", "value": "v".repeat(1 << 20) }]);
+    run.call("GET /v1/cuts/c").await.reply(200, &headers, json!({ "keys": rows, "cursor": "more" }).to_string());
+    run.line().await;
+    run.signal(libc::SIGTERM);
+    run.call("DELETE /v1/cuts/c?prefix=").await.reply(204, &[], "");
+    assert_eq!(run.finish().await.0.signal(), Some(libc::SIGTERM));
 }
 
 #[tokio::test]

@@ -5,11 +5,12 @@ use crate::transactions::fixtures::{commit, id, key, lock, plain_put};
 use crate::transactions::ring::{FIRST, Ring};
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::cut::{
-    Cut, CutAction, CutCommand, CutCoordinator, CutCursor, CutFailure, CutOutcome, CutScope, MAX_ACCOUNT_CUTS,
-    MAX_CUTS, MAX_RANGE_CUTS, MissingView,
+    Cut, CutAction, CutCommand, CutCoordinator, CutCursor, CutFailure, CutOutcome, CutProtocol as _, CutScope,
+    MAX_ACCOUNT_CUTS, MAX_CUTS, MAX_RANGE_CUTS, MissingView, RANGE_TTL,
 };
 use scatter_core::ring::Position;
 use scatter_core::scan::{PageLimits, Scan};
+use scatter_core::time::Instant;
 use scatter_core::txn::Routes;
 use scatter_core::types::Version;
 use std::time::Duration;
@@ -121,13 +122,51 @@ fn same_id_reaches_no_cut_of_another_user_or_of_a_backup() {
 #[test]
 fn readers_have_their_own_slots() {
     let mut ring = filled(&[]);
-    let users = (MAX_RANGE_CUTS / MAX_ACCOUNT_CUTS) as u64;
+    let users = (MAX_RANGE_CUTS / 2 / MAX_ACCOUNT_CUTS) as u64;
     for user in 0..users {
         (0..MAX_ACCOUNT_CUTS as u64).for_each(|request| _ = take(&mut ring, user, request).0.unwrap());
         assert!(matches!(take(&mut ring, user, 100).0, Err(CutFailure::TooManyCuts(_))));
     }
-    assert_eq!(take(&mut ring, users, 0).0, Err(CutFailure::TooManyCuts(Vec::new())));
+    // The other half of the slots goes to as many accounts.
+    let last = users + MAX_RANGE_CUTS as u64 / 2;
+    for user in users..last {
+        take(&mut ring, user, 0).0.unwrap();
+        assert!(matches!(take(&mut ring, user, 100).0, Err(CutFailure::TooManyCuts(_))));
+    }
+    assert_eq!(take(&mut ring, last, 0).0, Err(CutFailure::TooManyCuts(Vec::new())));
     (0..MAX_CUTS as u64).for_each(|request| _ = ring.cut(request).unwrap());
+}
+
+#[test]
+fn overdue_cut_gives_way_to_its_own_user() {
+    let mut ring = filled(&[]);
+    let renew = |ring: &mut Ring, cut: &Cut, user: u64, ttl: Duration| {
+        let renew = CutAction::Renew { id: cut.id, ttl_ms: ttl.as_millis() as u32 };
+        ring.route(&at_start(renew.within(Some(&scope(user)))));
+    };
+    let pass = |ring: &mut Ring, seconds: u64| {
+        ring.applier.expire_cuts(Instant::default().after(Duration::from_secs(seconds)));
+    };
+    let foreign = take(&mut ring, 2, 0).0.unwrap();
+    renew(&mut ring, &foreign, 2, RANGE_TTL);
+    let cuts = Vec::from_iter((0..MAX_ACCOUNT_CUTS as u64).map(|request| take(&mut ring, 1, request).0.unwrap()));
+    cuts.iter().for_each(|cut| renew(&mut ring, cut, 1, RANGE_TTL));
+    renew(&mut ring, &cuts[0], 1, 2 * RANGE_TTL);
+    pass(&mut ring, 0);
+    pass(&mut ring, 89);
+    assert!(matches!(take(&mut ring, 1, 100).0, Err(CutFailure::TooManyCuts(_))));
+    cuts[2..].iter().for_each(|cut| renew(&mut ring, cut, 1, RANGE_TTL));
+    pass(&mut ring, 90);
+    take(&mut ring, 1, 101).0.unwrap();
+    assert_eq!(read(&ring, Some(&scope(1)), &cuts[1].parts[0].cursor), Err(MissingView::Gone));
+    assert!(matches!(take(&mut ring, 1, 102).0, Err(CutFailure::TooManyCuts(_))));
+    assert_eq!(ring.applier.count_cuts(Some(2)), 1);
+}
+
+#[test]
+fn only_group_is_not_held_wherever_its_range_starts() {
+    let calls = CutCoordinator::of_range(scope(1), 1, Duration::ZERO, RANGE_TTL, [key(3).position()]).take_calls();
+    assert!(matches!(&calls[..], [call] if matches!(call.command.action.step(), CutAction::PinAlone { .. })));
 }
 
 #[test]

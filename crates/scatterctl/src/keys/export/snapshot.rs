@@ -3,16 +3,16 @@
 use crate::error::Failure;
 use crate::keys::{Pacer, Page, Row};
 use crate::output::print_stderr;
-use crate::remote::encoded;
+use crate::remote::{Remote, encoded};
 use crate::response::HttpResponse;
 use crate::server::Effect;
+use crate::signals::{self, SignalStream};
 use reqwest::{Method, RequestBuilder};
 use scatter_protocol::cut::{MAX_RANGE_HOLD, RANGE_RENEWAL};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::time::Instant;
 
 #[derive(Deserialize)]
 struct Cut {
@@ -34,13 +34,12 @@ pub(super) struct Snapshot<'a> {
     path: Option<String>,
     /// The cursors of the unfinished parts, in order.
     cursors: VecDeque<String>,
-    renewed: Instant,
 }
 
 impl<'a> Snapshot<'a> {
     pub(super) fn new(pacer: &'a Pacer<'a>, prefix: &[u8]) -> Self {
         let range = format!("prefix={}", encoded(prefix));
-        Self { pacer, range, path: None, cursors: VecDeque::new(), renewed: Instant::now() }
+        Self { pacer, range, path: None, cursors: VecDeque::new() }
     }
 
     /// Fetches the next page, which may be empty. Returns `None` after the last page.
@@ -53,11 +52,6 @@ impl<'a> Snapshot<'a> {
         }
         let (Some(path), Some(cursor)) = (&self.path, self.cursors.pop_front()) else { return Ok(None) };
         let remote = self.pacer.remote;
-        if self.renewed.elapsed() >= RANGE_RENEWAL {
-            self.renewed = Instant::now();
-            // The TTL outlasts a few failed renewals, and the page reports a lost cut.
-            drop(remote.send(remote.data_request(Method::PUT, path), Effect::Read).await);
-        }
         let page = format!("{path}&cursor={}", encoded(cursor.as_bytes()));
         let Page { keys, cursor } = self.fetch(|| remote.data_request(Method::GET, &page)).await?;
         if let Some(cursor) = cursor {
@@ -74,9 +68,9 @@ impl<'a> Snapshot<'a> {
             self.pacer.remote.data_request(Method::POST, &format!("/v1/cuts?{}{hold}", self.range))
         };
         let Cut { id, parts } = self.fetch(request).await?;
-        self.path = Some(format!("/v1/cuts/{}?{}", encoded(id.as_bytes()), self.range));
+        let path = self.path.insert(format!("/v1/cuts/{}?{}", encoded(id.as_bytes()), self.range)).clone();
+        tokio::spawn(keep(self.pacer.remote.clone(), path, SignalStream::install()?));
         self.cursors.extend(parts.into_iter().map(|part| part.cursor));
-        self.renewed = Instant::now();
         Ok(())
     }
 
@@ -87,9 +81,35 @@ impl<'a> Snapshot<'a> {
 
     /// Frees the cut, if it was taken.
     pub(super) async fn free(self) {
-        let (remote, Some(path)) = (self.pacer.remote, self.path) else { return };
-        if let Err(Failure { text, .. }) = remote.send(remote.data_request(Method::DELETE, &path), Effect::Read).await {
-            print_stderr(&format!("warning: cannot free the snapshot, which expires in a few minutes: {text}"));
+        if let Some(path) = &self.path {
+            free(self.pacer.remote, path).await;
         }
+    }
+}
+
+/// Renews the cut, and frees it before a signal ends the process. It needs its own task, because the export's output
+/// can block the main thread.
+async fn keep(remote: Remote, path: String, mut signals: SignalStream) {
+    let renew = || async {
+        tokio::time::sleep(RANGE_RENEWAL / 2).await;
+        // The TTL outlasts a few failed renewals, and the next page reports a lost cut.
+        drop(remote.send(remote.data_request(Method::PUT, &path), Effect::Read).await);
+    };
+    let signal = loop {
+        tokio::select! {
+            signal = signals.next() => break signal,
+            () = renew() => {}
+        }
+    };
+    tokio::select! {
+        () = free(&remote, &path) => {}
+        _ = signals.next() => {}
+    }
+    signals::exit_by(signal);
+}
+
+async fn free(remote: &Remote, path: &str) {
+    if let Err(Failure { text, .. }) = remote.send(remote.data_request(Method::DELETE, path), Effect::Read).await {
+        print_stderr(&format!("warning: cannot free the snapshot, which expires in a few minutes: {text}"));
     }
 }
