@@ -1,5 +1,7 @@
 """Ranges, adds and fairness in transactions."""
 
+import math
+import time
 from itertools import repeat
 
 from bench import Bench
@@ -118,11 +120,14 @@ def test_losers_take_turns(bench: Bench) -> None:
     bench.proxy.inject("write", repeat(gate.hold_request, count))
     calls = [driver.start("transact", ops=[add(bench.counter, 1)]) for _ in range(count)]
     until(lambda: len(bench.proxy.seen("write")) >= count, "the first commit of each call")
+    began = time.monotonic()
     gate.open()
     runs = [call.result()["runs"] for call in calls]
+    seconds = math.ceil(time.monotonic() - began)
     assert bench.count() == count
-    # One call wins, and each other one runs once more in its turn. On a stalled host, a few turns can expire.
-    assert sum(runs) <= 2 * count + 3, f"the losers competed again: {runs}"
+    # One call wins, and each other one runs once more in its turn. On a slow host, one turn can expire each
+    # second. Its run then either loses, or makes the holder of a later turn lose.
+    assert sum(runs) <= 2 * count + 2 * seconds, f"the losers competed again: {runs}"
 
 
 def test_a_slow_run_loses_its_turn(bench: Bench) -> None:

@@ -28,7 +28,7 @@ function membership(range) {
     bound === undefined ? undefined : atob(toBase64(bound)),
   );
   if (prefix !== undefined) return (key) => key.startsWith(prefix);
-  const partition = `${(start ?? end ?? "").split("/", 1)[0]}/`;
+  const partition = `${(start || end || "").split("/", 1)[0]}/`;
   return (key) => key.startsWith(partition) && key >= (start ?? "") && (!end || key < end);
 }
 

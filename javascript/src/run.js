@@ -85,6 +85,8 @@ export class Run {
    * @type {Guard | undefined}
    */
   #broken;
+  /** A read found the conflict, so the run's writes are unknown. */
+  #wasStopped = false;
   #reads = 0;
   #hasScanned = false;
   #isConsistent = true;
@@ -110,9 +112,10 @@ export class Run {
     return this.#guards.flatMap(({ ids }) => ids.filter((id) => this.#writes.has(id)));
   }
 
-  /** A key that this run has written, and whose read was outdated. */
+  /** A key whose read was outdated, and that this run has written or might have written later. */
   get lostKey() {
-    return this.#broken?.ids.find((id) => this.#writes.has(id));
+    const ids = this.#broken?.ids ?? [];
+    return this.#wasStopped && ids.length === 1 ? ids[0] : ids.find((id) => this.#writes.has(id));
   }
 
   /** @returns {Transaction} */
@@ -313,6 +316,7 @@ export class Run {
     const { failed, results } = await read(this.#transport, ids, conditionsOf(guards), this.#limits);
     if (failed === null) return results;
     this.#broken = guards[failed];
+    this.#wasStopped = true;
     throw new ConflictError("a key that the transaction read has changed");
   }
 

@@ -9,7 +9,7 @@ export class Run {
     get hasConflict(): boolean;
     /** The keys that this run has both read and written. */
     get updated(): string[];
-    /** A key that this run has written, and whose read was outdated. */
+    /** A key whose read was outdated, and that this run has written or might have written later. */
     get lostKey(): string | undefined;
     /** @returns {Transaction} */
     handle(): Transaction;

@@ -26,18 +26,17 @@ def unwritten(key: bytes, value: bytes, meta: bytes = b"") -> Entry:
 
 
 class Range(NamedTuple):
-    """A prefix, or [start, end). A missing bound is the end of the other bound's partition."""
+    """A prefix, or [start, end). A missing or empty bound is the end of the other bound's partition."""
 
     prefix: bytes | None
     start: bytes | None
     end: bytes | None
 
     def covers(self, key: bytes) -> bool:
-        if self.prefix is not None:
+        if self.prefix:
             return key.startswith(self.prefix)
-        partition = (self.start or self.end or b"").partition(b"/")[0]
-        is_between = (self.start or b"") <= key and (self.end is None or key < self.end)
-        return is_between and key.partition(b"/")[0] == partition
+        partition = (self.start or self.end or b"").partition(b"/")[0] + b"/"
+        return key.startswith(partition) and (self.start or b"") <= key and (not self.end or key < self.end)
 
 
 class Merge:

@@ -140,6 +140,14 @@ test("a scan with one bound stays in its partition", async () => {
   assert.deepEqual(rows.map(show), ["a/2=", "a/1="]);
 });
 
+test("an empty bound of a scan counts as missing", async () => {
+  const rows = await connect([page([], "x"), commits]).client.transact((txn) => {
+    for (const key of ["/1", "a/1"]) txn.put(key, "");
+    return txn.scan({ start: "", end: "a/2" });
+  });
+  assert.equal(show(rows), "a/1=");
+});
+
 test("a run that only scans is validated, unless it has read a single page", async () => {
   const single = connect(page(["a/1"], "x"));
   await single.client.transact(async (txn) => [await txn.scan("a/"), await txn.get("a/1")]);

@@ -16,8 +16,8 @@ function connectToKey(options = {}) {
   return connect(async (request) => {
     await delay(1);
     const [[condition], [step]] = [stepsOf(request, "if"), stepsOf(request, "then")];
+    if (condition && condition.version !== version) return rejected(request);
     if (step.op === "get") return ok({ succeeded: true, results: [{ key: "a", version, value: "" }] })(request);
-    if (condition.version !== version) return rejected(request);
     version++;
     return written(request);
   }, options).client;
@@ -47,6 +47,21 @@ test("competing calls commit in order, with two runs each, and a newcomer does n
   };
   await finish(Promise.all([...[0, 1, 2, 3, 4, 5, 6, 7].map(call), delay(30).then(() => call(8))]));
   assert.deepEqual([order.join(""), runs], ["012345678", 17]);
+});
+
+test("a run that a later read stops before its write also gets a turn", async () => {
+  const client = connectToKey({ timeoutMs: 1000 });
+  let isDone = false;
+  const compete = async () => {
+    while (!isDone) await client.transact(update(1));
+  };
+  const slow = client.transact(async (txn) => {
+    await txn.get("a");
+    await delay(20);
+    await txn.get("b");
+    txn.put("a", "");
+  });
+  await finish(Promise.all([compete(), slow.finally(() => (isDone = true))]));
 });
 
 test("functions that outlast their turns still commit", async () => {

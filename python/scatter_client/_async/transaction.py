@@ -2,6 +2,7 @@
 
 import operator
 from collections.abc import Awaitable, Callable, Iterable
+from itertools import chain
 from typing import NamedTuple, TypeVar
 
 from .._clock import backoff, now
@@ -61,7 +62,8 @@ class AsyncTransaction:
         self._states: dict[bytes, _State] = {}
         self._unchanged: dict[bytes, If] = {}
         self._pages: list[If] = []
-        self._scanned_keys = 0
+        # The stored keys of each page.
+        self._scanned: list[list[bytes]] = []
         # None stands for a put that keeps the expiry. Its TTL is computed at the commit.
         self._writes: dict[bytes, Op | None] = {}
         # The amounts for keys without a put or delete. `_states` does not include them.
@@ -114,11 +116,12 @@ class AsyncTransaction:
                 page = await read_page(
                     self._transport, selection, size, cursor, reverse=reverse, seen=True, fences=self._fences
                 )
-                if len(self._pages) == MAX_PAGES or self._scanned_keys + len(page.entries) > MAX_SCANNED_KEYS:
+                scanned = sum(map(len, self._scanned)) + len(page.entries)
+                if len(self._pages) == MAX_PAGES or scanned > MAX_SCANNED_KEYS:
                     detail = f"a transaction can scan at most {MAX_PAGES} pages and {MAX_SCANNED_KEYS} keys"
                     raise RefusedError(413, "too-large", detail)
                 self._pages.append(If.unchanged(page.seen))
-                self._scanned_keys += len(page.entries)
+                self._scanned.append([to_bytes(entry.key) for entry in page.entries])
                 cursor = page.cursor
                 merge.feed(page.entries, is_last=cursor is None)
             return merge.entries
@@ -215,7 +218,10 @@ class AsyncTransaction:
 
     def _updated_keys(self) -> list[bytes]:
         """Returns the keys that this run has both read and written."""
-        return [key for key in self._unchanged if key in self._writes or key in self._adds]
+        return self._written(chain(self._unchanged, *self._scanned))
+
+    def _written(self, keys: Iterable[bytes]) -> list[bytes]:
+        return [key for key in keys if key in self._writes or key in self._adds]
 
     def _key_of_check(self, index: int) -> bytes | None:
         return list(self._unchanged)[index] if index < len(self._unchanged) else None
@@ -230,8 +236,9 @@ class AsyncTransaction:
             return True
         if failed < len(when):
             raise ConditionFailedError(f"when[{failed}] is false")
-        if writes and (key := self._key_of_check(failed - len(when))) in self._updated_keys():
-            self._contended = key
+        if writes:
+            keys = [*([key] for key in self._unchanged), *self._scanned][failed - len(when)]
+            self._contended = next(iter(self._written(keys)), None)
         return False
 
     def _operations(self) -> list[Op]:

@@ -43,7 +43,7 @@ def test_a_missing_bound_ends_with_the_partition() -> None:
         return [*filter(Range(prefix, start, end).covers, [b"a/z", b"b", b"b-/a", b"b/a", b"b/m", b"b0", b"c/a"])]
 
     assert covered(b"b/", None, None) == covered(None, b"b/a", None) == [b"b/a", b"b/m"]
-    assert covered(None, None, b"b/m") == [b"b", b"b/a"]
+    assert covered(None, None, b"b/m") == [b"b/a"]
 
 
 @pytest.mark.parametrize("value", [b"", b"x", b" 1", b"1\n", b"1_0", b"9223372036854775807", b"9" * 5000])

@@ -83,6 +83,30 @@ def test_an_exception_after_scans_is_validated_unless_there_was_one_page() -> No
     assert len(requests) == 4
 
 
+@pytest.mark.parametrize(
+    "bounds", [{"end": "p/z"}, {"start": "", "end": "p/z"}, {"start": "p/", "end": ""}, {"prefix": "", "start": "p/"}]
+)
+def test_a_scan_shows_only_the_writes_in_the_servers_range(bounds: dict[str, Any]) -> None:
+    def work(txn: Transaction) -> list[str]:
+        for key in ("p", "p/a", "q/a"):
+            txn.put(key, "")
+        return [entry.key for entry in txn.scan(**bounds)]
+
+    client, _ = scripted(reply(keys=[], seen="1"), success())
+    assert client.transact(work) == ["p/a"]
+
+
+def test_a_run_that_loses_on_a_scanned_key_takes_its_turn() -> None:
+    def work(txn: Transaction) -> list[bytes]:
+        txn.get("other")
+        txn.put(txn.scan("p/")[1].key, "")
+        return list(client._turns._queues)
+
+    run = success(None), reply(keys=rows(a="", b=""), seen="1")
+    client, _ = scripted(*run, failure(1), *run, success())
+    assert client.transact(work) == [b"p/b"]
+
+
 def test_an_endless_scan_is_refused() -> None:
     client, requests = scripted(*[reply(keys=[], cursor="c", seen="1")] * 101, success())
     with pytest.raises(RefusedError, match="100 pages"):
