@@ -6,7 +6,7 @@ use crate::limits::InFlight;
 use crate::shared::Shared;
 use crate::write_windows::WriteWindows;
 use parking_lot::Mutex;
-use scatter_protocol::watch::{Follower, SharedFeed};
+use scatter_protocol::watch::{Follower, HeldBudget, SharedFeed};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -37,6 +37,8 @@ pub(crate) struct Hub {
     feeds: Mutex<HashMap<WatchSpec, watch::Sender<SharedFeed>>>,
     /// The size of all feeds.
     bytes: AtomicUsize,
+    /// The memory for the events that whole watches hold back.
+    pub(super) held: Arc<HeldBudget>,
     pub(super) polls: Arc<InFlight>,
     /// Limits the replies in flight from each group to watches that list or catch up.
     pub(super) windows: WriteWindows,
@@ -44,8 +46,8 @@ pub(crate) struct Hub {
 
 impl Default for Hub {
     fn default() -> Self {
-        let polls = Arc::new(InFlight::new(MAX_POLLS));
-        Self { feeds: Mutex::default(), bytes: AtomicUsize::new(0), polls, windows: WriteWindows::default() }
+        let (held, polls) = (Arc::default(), Arc::new(InFlight::new(MAX_POLLS)));
+        Self { feeds: Mutex::default(), bytes: AtomicUsize::new(0), held, polls, windows: WriteWindows::default() }
     }
 }
 

@@ -7,14 +7,17 @@
 //! Changes that pass without being held, such as a listing, can be parts of transactions. The other parts arrive by the
 //! end of the next round, so no state is whole until everything that has arrived by then is released.
 
-use super::{Change, Cursor, Event, EventKind, Start};
+use super::budget::Charge;
+use super::{Change, Cursor, Event, EventKind, HeldBudget, Start, WatchSpec};
 use crate::attributes::Attributes;
 use crate::planted::{Bug, OrBug};
+use crate::ring::Position;
+use crate::scan::Scan;
 use crate::types::Version;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// The size of the events that one reader holds back. Readers of one range share that memory.
+/// The size of the events that one reader holds back, without their cursors.
 pub const MAX_HELD_BYTES: usize = 8 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,9 +43,18 @@ struct Held {
     event: Arc<Event>,
     /// The index of each change that has not been released, and true if it is covered.
     waiting: Vec<(usize, bool)>,
+    /// The size that counts towards the reader's limit.
+    bytes: usize,
+    /// `None` if the budget had no room, in which case the event is released at once.
+    charge: Option<Charge>,
 }
 
 impl Held {
+    /// Returns true if the group that sent the event also served `position`.
+    fn has_advanced(&self, position: &Position) -> bool {
+        self.event.start.as_ref().is_some_and(|start| start.at(position) < self.event.cursor.at(position))
+    }
+
     fn changes(&self) -> impl Iterator<Item = (&Change, bool)> {
         self.waiting.iter().map(|(index, is_covered)| (&self.event.changes[*index], *is_covered))
     }
@@ -59,34 +71,45 @@ impl Held {
 /// from several watchers and shared feeds in turn, if each continues at the cursor of the previous one.
 #[derive(Debug)]
 pub struct Holdback {
+    spec: WatchSpec,
     max_bytes: usize,
+    budget: Arc<HeldBudget>,
     phase: Phase,
     need: Need,
     held: VecDeque<Held>,
     bytes: usize,
-    /// The cursor of the newest event that was released together with all before it.
+    /// The cursor of the newest event that was released together with all before it, raised at the witnesses.
     cursor: Arc<Cursor>,
+    /// True if `cursor` has a [witness](Self::add_witnesses).
+    has_witness: bool,
     /// True until a watch from now is live. It begins at a whole state, and so drops the earlier changes.
     drops_changes: bool,
     /// True if changes were released since the last whole state.
     has_changed: bool,
     ready: VecDeque<Arc<Event>>,
+    /// The charges of released events, which last until the reader has emptied `ready`.
+    unread: Vec<Charge>,
 }
 
 impl Holdback {
-    /// Creates the holdback of a watch that begins at `start`. Beyond `max_bytes`, it lets all held changes pass.
+    /// Creates the holdback of a watch that begins at `start`. Beyond `max_bytes` or `budget`, it lets all held
+    /// changes pass.
     #[must_use]
-    pub fn new(start: &Start, max_bytes: usize) -> Self {
+    pub fn new(spec: WatchSpec, start: &Start, max_bytes: usize, budget: Arc<HeldBudget>) -> Self {
         Self {
+            spec,
             max_bytes,
+            budget,
             phase: Phase::CatchingUp,
             need: Need::Round(Arc::default()),
             held: VecDeque::new(),
             bytes: 0,
             cursor: Arc::default(),
+            has_witness: false,
             drops_changes: *start == Start::Now,
             has_changed: false,
             ready: VecDeque::new(),
+            unread: Vec::new(),
         }
     }
 
@@ -98,14 +121,21 @@ impl Holdback {
 
     /// Removes and returns the reader's next event.
     pub fn pop(&mut self) -> Option<Arc<Event>> {
-        self.ready.pop_front()
+        let event = self.ready.pop_front();
+        if self.ready.is_empty() && !self.unread.is_empty() {
+            // The budget does not cover the spare capacity that a burst has left.
+            (self.unread, self.ready) = (Vec::new(), VecDeque::new());
+            self.held.shrink_to(2 * self.held.len());
+        }
+        event
     }
 
     /// Handles an event of a watcher or a shared feed.
     pub fn push(&mut self, event: Arc<Event>) {
         match (event.kind, self.phase) {
             (EventKind::Reset, _) => {
-                *self = Self { ready: std::mem::take(&mut self.ready), ..Self::new(&Start::State, self.max_bytes) };
+                let empty = Self::new(self.spec.clone(), &Start::State, self.max_bytes, self.budget.clone());
+                *self = Self { ready: std::mem::take(&mut self.ready), ..empty };
                 self.ready.push_back(event);
             }
             (EventKind::Live, Phase::CatchingUp) => {
@@ -122,13 +152,18 @@ impl Holdback {
     }
 
     fn hold(&mut self, event: Arc<Event>) {
-        self.bytes += event.weight();
-        let overflows = self.bytes > self.max_bytes;
+        let waiting = Vec::from_iter((0..event.changes.len()).map(|index| (index, false)));
+        // A round brings events from all groups, each with a cursor of all groups. Only the budget counts those.
+        let bytes = event.weight() - event.cursor.weight();
+        let own_bytes = size_of::<Held>() + size_of_val(&waiting[..]);
+        let charge = self.budget.charge(&event, bytes + event.cursor.unshared_weight(), own_bytes);
+        self.bytes += bytes;
+        let overflows = self.bytes > self.max_bytes || charge.is_none();
         let has_nothing_to_await = self.held.is_empty() && event.changes.is_empty();
         if overflows {
             self.need = Need::Round(event.cursor.clone());
         }
-        self.held.push_back(Held { waiting: (0..event.changes.len()).map(|index| (index, false)).collect(), event });
+        self.held.push_back(Held { event, waiting, bytes, charge });
         if overflows || has_nothing_to_await {
             self.release(&BTreeSet::new());
         }
@@ -139,7 +174,7 @@ impl Holdback {
         if matches!(&self.need, Need::Round(passed) if began.has_reached(passed)) {
             self.need = Need::Events(self.held.len());
         }
-        for Held { event, waiting } in &mut self.held {
+        for Held { event, waiting, .. } in &mut self.held {
             for (index, is_covered) in waiting.iter_mut().filter(|(_, is_covered)| !*is_covered) {
                 let change = &event.changes[*index];
                 let was_applied = Some(change.revision) <= began.at(&change.key.position());
@@ -176,30 +211,55 @@ impl Holdback {
     fn release(&mut self, blocked: &BTreeSet<Version>) {
         let is_free = |held: &mut Held| held.changes().all(|(change, _)| !blocked.contains(&change.version));
         while let Some(mut held) = self.held.pop_front_if(is_free) {
-            (self.bytes, self.cursor) = (self.bytes - held.event.weight(), held.event.cursor.clone());
+            self.bytes -= held.bytes;
+            self.unread.extend(held.charge.take());
+            let reached = &held.event.cursor;
+            self.has_witness = self.has_witness && !reached.has_reached(&self.cursor);
+            self.cursor = if self.has_witness { Arc::new(self.cursor.joined(reached)) } else { reached.clone() };
             if let Need::Events(count) = &mut self.need {
                 *count = count.saturating_sub(1);
             }
-            if held.waiting.len() == held.event.changes.len() {
+            if held.waiting.len() == held.event.changes.len() && !self.has_witness {
                 // Readers that share the event also share its encoding.
                 self.deliver(held.event);
-            } else {
-                self.deliver_changes(held.take(blocked), held.event.start.clone());
+            } else if !held.waiting.is_empty() || held.event.kind != EventKind::Changes {
+                let mut event = self.own_event(held.event.kind, held.take(blocked));
+                event.start.clone_from(&held.event.start);
+                self.deliver(Arc::new(event));
             }
         }
-        let early = self.held.iter_mut().flat_map(|held| held.take(blocked)).collect();
-        // With this start, the parts of a divided event all get the same cursor.
-        self.deliver_changes(early, Some(self.cursor.clone()));
-    }
-
-    fn deliver_changes(&mut self, changes: Vec<(Change, Attributes)>, start: Option<Arc<Cursor>>) {
-        if !changes.is_empty() {
-            let attributes = changes.iter().map(|(_, attributes)| attributes.clone()).collect();
-            let changes = changes.into_iter().map(|(change, _)| change).collect();
-            let mut event = Event::new(EventKind::Changes, changes, self.cursor.clone()).with_attributes(attributes);
-            event.start = start;
+        self.add_witnesses(blocked);
+        let early = Vec::from_iter(self.held.iter_mut().flat_map(|held| held.take(blocked)));
+        if !early.is_empty() {
+            let mut event = self.own_event(EventKind::Changes, early);
+            event.overtakes = true;
             self.deliver(Arc::new(event));
         }
+    }
+
+    /// Raises the cursor at the key of each group's last change that is about to overtake held ones, its *witness*. A
+    /// rollback that loses any of those changes loses the witness too, so the cursor is then inside a gap.
+    fn add_witnesses(&mut self, blocked: &BTreeSet<Version>) {
+        let mut newer: Vec<(&Held, Version)> = Vec::new();
+        for held in self.held.iter().rev() {
+            let free = held.changes().map(|(change, _)| change).filter(|change| !blocked.contains(&change.version));
+            let Some(last) = free.max_by_key(|change| change.revision) else { continue };
+            let (from, to) = Scan::key(&last.key).span();
+            if newer.iter().any(|(newer, revision)| *revision >= last.revision && newer.has_advanced(&from)) {
+                continue;
+            }
+            newer.push((held, last.revision));
+            // The bounds of the range must not become boundaries of the cursor.
+            let from = if from > self.spec.scan().span().0 { from } else { Position::first() };
+            self.cursor = Arc::new(self.cursor.raised((from, self.spec.inner_bound(to)), last.revision));
+            self.has_witness = true;
+        }
+    }
+
+    fn own_event(&self, kind: EventKind, changes: Vec<(Change, Attributes)>) -> Event {
+        let attributes = changes.iter().map(|(_, attributes)| attributes.clone()).collect();
+        let changes = changes.into_iter().map(|(change, _)| change).collect();
+        Event::new(kind, changes, self.cursor.clone()).with_attributes(attributes)
     }
 
     fn deliver(&mut self, event: Arc<Event>) {

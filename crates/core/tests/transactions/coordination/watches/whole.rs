@@ -1,18 +1,28 @@
 //! Whole watches: a watcher's rounds, and the holdback behind it.
 
+use crate::harness::disk::copy_store;
 use crate::transactions::coordination::reader::{Reader, describe};
 use crate::transactions::fixtures::{add, each, key, lock, put, release};
 use crate::transactions::ring::Ring;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
+use scatter_core::entry::EntryKind;
+use scatter_core::history::Mark;
+use scatter_core::ring::Key;
 use scatter_core::scan::Scan;
 use scatter_core::txn::{Routes, Transaction};
+use scatter_core::types::{ClusterId, Version};
 use scatter_core::watch::{
-    Cursor, Event, EventKind, Holdback, MAX_HELD_BYTES, Next, Parts, SharedFeed, Start, WatchSpec,
+    Change, ChangeKind, Cursor, DeleteCause, Event, EventKind, HeldBudget, Holdback, MAX_HELD_BYTES, Next, Parts,
+    SharedFeed, Start, WatchSpec,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+fn spec() -> WatchSpec {
+    WatchSpec::new(Scan::all(), false).unwrap().with_whole(true)
+}
 
 struct Whole {
     reader: Reader,
@@ -21,8 +31,8 @@ struct Whole {
 
 impl Whole {
     fn new(ring: &mut Ring, start: Start, max_bytes: usize) -> Self {
-        let spec = WatchSpec::new(Scan::all(), false).unwrap().with_whole(true);
-        Self { holdback: Holdback::new(&start, max_bytes), reader: Reader::of(ring, spec, start) }
+        let holdback = Holdback::new(spec(), &start, max_bytes, Arc::default());
+        Self { holdback, reader: Reader::of(ring, spec(), start) }
     }
 
     fn live(ring: &mut Ring, max_bytes: usize) -> Self {
@@ -175,19 +185,111 @@ fn progress_does_not_confirm_a_state_that_is_not_whole() {
     assert!(whole.released().is_empty());
 }
 
-#[test]
-fn parts_of_changes_that_overtake_others_keep_the_cursor() {
-    let mut ring = Ring::new(&[5, 9]);
-    let mut whole = Whole::live(&mut ring, MAX_HELD_BYTES);
-    commit(&mut ring, each(&[1, 10], put("a")));
-    commit(&mut ring, each(&[6, 7], put("x")));
-    assert!(whole.read(&mut ring).is_empty());
+/// Returns the released events, of which the first has overtaken a transaction.
+fn overtake(ring: &mut Ring, mut whole: Whole) -> Vec<Arc<Event>> {
+    commit(ring, each(&[1, 10], put("a")));
+    commit(ring, each(&[6, 7], put("x")));
+    assert!(whole.read(ring).is_empty());
     ring.resolve();
+    whole.reader.read(ring);
+    let events = whole.released();
+    assert_eq!(describe(&events[0]), "x x");
+    events
+}
+
+/// Applies the mark of a new leader in every group.
+fn elect(ring: &mut Ring) {
+    ring.wall.0 += 1_000_000;
+    for group in ring.groups() {
+        let mark = Mark { slot: ring.state(group).applied.next(), ..Mark::default() };
+        ring.append(group, EntryKind::Mark, &mark);
+    }
+}
+
+/// Resumes from the ID of a cursor, and describes the events.
+fn resume(ring: &mut Ring, cursor: &Cursor) -> Vec<String> {
+    let cursor = Cursor::decode(&cursor.encode(ClusterId(1), &spec()), ClusterId(1), &spec()).unwrap();
+    let mut reader = Reader::new(ring, Scan::all(), Start::After(cursor));
+    reader.read(ring);
+    reader.events.iter().map(describe).collect()
+}
+
+#[test]
+fn rollback_of_a_change_that_has_overtaken_others_resets() {
+    let mut ring = Ring::new(&[5, 9]);
+    ring.wall = Version(1 << 40);
+    ring.run(each(&[1, 6, 10], put("old"))).unwrap();
+    let (snapshot, mut whole) = (copy_store(&ring.store), Whole::new(&mut ring, Start::Now, MAX_HELD_BYTES));
     whole.reader.read(&mut ring);
-    let early = whole.released().remove(0);
-    assert_eq!(describe(&early), "x x");
-    let parts = Parts::new(&early, &Cursor::default()).unwrap();
-    assert_eq!(parts.cursor_after(1).as_ref(), Some(&*early.cursor));
+    let live = whole.released().remove(0);
+    let events = overtake(&mut ring, whole);
+    ring.store = snapshot;
+    ring.restart();
+    elect(&mut ring);
+    assert_eq!(resume(&mut ring, &live.cursor), ["live"]);
+    for event in events {
+        assert_eq!(resume(&mut ring, &event.cursor)[0], "reset");
+    }
+}
+
+#[test]
+fn overtaken_changes_follow_after_an_election() {
+    let mut ring = Ring::new(&[5, 9]);
+    let whole = Whole::live(&mut ring, MAX_HELD_BYTES);
+    let early = overtake(&mut ring, whole).remove(0);
+    elect(&mut ring);
+    let mut events = resume(&mut ring, &early.cursor);
+    events.retain(|event| event != "x");
+    assert_eq!(events, ["a", "a", "live"]);
+}
+
+#[test]
+fn parts_of_changes_that_overtake_others_resume_with_a_reset() {
+    let mut ring = Ring::new(&[5, 9]);
+    let whole = Whole::live(&mut ring, MAX_HELD_BYTES);
+    let early = overtake(&mut ring, whole).remove(0);
+    assert_eq!(Parts::new(&early, &early.cursor).unwrap().cursor_after(1), Some(Cursor::default()));
+}
+
+/// Returns a holdback that holds all further changes, because no round ends.
+fn settling(budget: &Arc<HeldBudget>) -> Holdback {
+    let mut holdback = Holdback::new(spec(), &Start::State, MAX_HELD_BYTES, budget.clone());
+    holdback.push(Arc::new(Event::new(EventKind::Live, Vec::new(), Arc::default())));
+    holdback
+}
+
+/// Returns an event of somewhat more than `count` times 4,000 bytes.
+fn deletes(count: usize, cursor: Cursor) -> Arc<Event> {
+    let (key, kind) = (Key::new("k".repeat(4_000)).unwrap(), ChangeKind::Deleted { cause: DeleteCause::Request });
+    let change = Change { key, version: Version(1), revision: Version(1), kind };
+    Arc::new(Event::new(EventKind::Changes, vec![change; count], Arc::new(cursor)))
+}
+
+#[test]
+fn readers_share_a_budget_that_counts_each_event_once() {
+    let (budget, event) = (Arc::new(HeldBudget::new(60_000)), || deletes(10, Cursor::default()));
+    let hold = |event: Arc<Event>| {
+        let mut holdback = settling(&budget);
+        holdback.push(event);
+        holdback.pop().is_none().then_some(holdback)
+    };
+    let shared = event();
+    let mut readers = Vec::from_iter((0..10).map(|_| hold(shared.clone()).unwrap()));
+    readers.truncate(1);
+    assert!(hold(event()).is_none());
+    // A reader that overflows returns its memory, and so does one that is dropped.
+    readers[0].push(event());
+    assert_eq!(std::iter::from_fn(|| readers[0].pop()).count(), 2);
+    (0..2).for_each(|_| assert!(hold(event()).is_some()));
+}
+
+#[test]
+fn cursors_of_many_groups_do_not_overflow() {
+    let start = |index: u64| Key::new(format!("p/{index:01000}")).unwrap().position();
+    let pieces = (0..128).map(|index| ((start(index), Some(start(index + 1))), Cursor::uniform(Version(index))));
+    let (cursor, mut holdback) = (Cursor::concatenated(&Vec::from_iter(pieces)), settling(&Arc::default()));
+    (0..8 * 128).for_each(|_| holdback.push(deletes(1, cursor.clone())));
+    assert!(holdback.pop().is_none());
 }
 
 #[test]
@@ -208,8 +310,7 @@ fn rounds_leave_one_poll_per_group_and_do_not_postpone_progress() {
 fn reader_that_joins_an_idle_feed_gets_its_last_round() {
     let mut ring = Ring::new(&[]);
     let mut shared = Whole::live(&mut ring, MAX_HELD_BYTES).reader;
-    let (mut feed, mut holdback) = (SharedFeed::new(Arc::default()), Holdback::new(&Start::State, MAX_HELD_BYTES));
-    holdback.push(Arc::new(Event::new(EventKind::Live, Vec::new(), Arc::default())));
+    let (mut feed, mut holdback) = (SharedFeed::new(Arc::default()), settling(&Arc::default()));
     commit(&mut ring, each(&[1], put("a")));
     assert_eq!(shared.read(&mut ring), ["a", "whole"]);
     // The reader's own watcher has delivered the same change, but has not finished a round.
