@@ -77,11 +77,17 @@ impl Cursor {
         Some(short.to_cursor(spec)).filter(|cursor| cursor.fits(spec)).unwrap_or_default()
     }
 
-    /// Returns true for the start of the ring, the bounds of a listing's last page, and the step by one revision that
-    /// [`super::Parts`] leaves inside a command.
+    /// Returns true for the start of the ring, the bounds of a listing's last page, the bounds of a single key, and the
+    /// step by one revision that [`super::Parts`] leaves inside a command.
     fn may_divide_group(&self, index: usize) -> bool {
         let revision = |index: usize| self.marks[index].1.map(|revision| revision.0);
+        let is_key = |index: usize| match &self.marks[index..] {
+            [(from, _), (to, _), ..] => to.0.split_last() == Some((&0, &from.0[..])),
+            _ => false,
+        };
         index == 0
+            || is_key(index - 1)
+            || is_key(index)
             || self.unlisted().is_some() && index + 2 >= self.marks.len()
             || revision(index - 1) == revision(index).map(|revision| revision.saturating_add(1))
     }

@@ -177,6 +177,12 @@ impl Cursor {
         self.marks.iter().map(|mark| size_of_val(mark) + mark.0.0.len()).sum()
     }
 
+    /// Returns the memory that this cursor adds to its predecessor, with which it shares all boundaries but one.
+    pub(super) fn unshared_weight(&self) -> usize {
+        let longest = self.marks.iter().map(|(at, _)| at.0.len()).max().unwrap_or(0);
+        self.marks.capacity() * size_of::<(Position, Option<Version>)>() + longest
+    }
+
     fn boundaries<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Position> {
         self.marks.iter().chain(&other.marks).map(|(at, _)| at)
     }

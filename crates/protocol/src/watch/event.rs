@@ -133,6 +133,8 @@ pub struct Event {
     /// For the `Whole` with which a watcher ends a round, its cursor at the beginning of that round. Only a
     /// [`super::Holdback`] can tell whether the reader's state is whole.
     pub(super) round_began: Option<Arc<Cursor>>,
+    /// True if the changes have overtaken others that a [`super::Holdback`] still holds.
+    pub(super) overtakes: bool,
     /// The highest [`super::PollReply::gap_end`] that the watch has seen.
     pub(crate) gap_end: Version,
     /// A cache for the event's text, so that a gateway encodes it once for all watchers.
@@ -151,6 +153,7 @@ impl Event {
             cursor,
             start: None,
             round_began: None,
+            overtakes: false,
             gap_end: Version(0),
             rendered: OnceLock::new(),
             attributes: AttributeList::EMPTY,

@@ -15,6 +15,7 @@
 //! `docs/internals/watches.md` gives the reasons and the proofs.
 
 mod abbreviation;
+mod budget;
 mod cursor;
 mod event;
 mod history;
@@ -27,6 +28,7 @@ mod shared;
 mod watcher;
 
 pub use abbreviation::Abbreviation;
+pub use budget::HeldBudget;
 pub use cursor::{Cursor, MAX_CURSOR_BYTES};
 pub use event::{Change, ChangeKind, DeleteCause, Event, EventKind};
 pub use history::{HistoryPage, HistoryRequest, Piece};

@@ -12,6 +12,7 @@ pub struct Parts<'a> {
     pub attributes: Vec<&'a Attributes>,
     before: Cursor,
     after: &'a Cursor,
+    overtakes: bool,
 }
 
 impl<'a> Parts<'a> {
@@ -26,13 +27,18 @@ impl<'a> Parts<'a> {
         let (changes, attributes): (Vec<_>, _) = sorted.into_iter().unzip();
         let listed = changes.iter().filter(|change| before.at(&change.key.position()).is_some()).count();
         let is_page = listed == 0 && changes.first()?.revision == changes.last()?.revision;
-        (is_page || listed == changes.len()).then_some(Self { changes, attributes, before, after: &event.cursor })
+        let (after, overtakes) = (&*event.cursor, event.overtakes);
+        (is_page || listed == changes.len()).then_some(Self { changes, attributes, before, after, overtakes })
     }
 
     /// Returns the cursor after the first `count` changes, unless it would separate writes of one command to one key.
     #[must_use]
     pub fn cursor_after(&self, count: usize) -> Option<Cursor> {
         let (last, next) = (self.changes.get(count.checked_sub(1)?)?, self.changes.get(count)?);
+        if self.overtakes {
+            // Only the event's own cursor reveals the loss of these changes, and it would skip some of the later parts.
+            return Some(Cursor::default());
+        }
         let (at, is_same_command) = (next.key.position(), last.revision == next.revision);
         let is_page = self.before.at(&at).is_none();
         let cursor = self.before.combined(self.after, &at, |position, before, after| match before {

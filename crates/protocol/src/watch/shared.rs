@@ -136,7 +136,7 @@ impl SharedFeed {
             let changes = new.clone().map(|at| event.changes[at].clone()).collect();
             let attributes = new.map(|at| event.attributes(at).clone()).collect();
             let mut own = Event::new(event.kind, changes, follower.cursor.clone()).with_attributes(attributes);
-            own.start.clone_from(&event.start);
+            own.start = event.start.as_ref().map(|start| Arc::new(before.joined(start)));
             own.round_began.clone_from(&event.round_began);
             if own.kind != EventKind::Changes || !own.changes.is_empty() {
                 return Next::Event(Arc::new(own));
