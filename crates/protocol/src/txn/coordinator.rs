@@ -215,6 +215,8 @@ pub struct Coordinator {
     /// The numbers of waits that have ended in vain while the anchor was moved.
     expired_prepares: u32,
     expired_commits: u32,
+    /// True if the home has refused a claim. The anchor then moves only to follow a pointer, which needs no claim.
+    is_claim_refused: bool,
     replans: Vec<Replan>,
     vote: Vote,
     /// The contents that this attempt has found in its ranges, by the index of their condition.
@@ -279,6 +281,7 @@ impl Coordinator {
             contention: None,
             expired_prepares: 0,
             expired_commits: 0,
+            is_claim_refused: false,
             replans: Vec::new(),
             vote: Vote::default(),
             found: BTreeMap::new(),
@@ -339,7 +342,8 @@ impl Coordinator {
     fn on_outcome(&mut self, at: usize, outcome: TxnOutcome, now: Instant) -> Result<Option<TxnResult>, TxnFailure> {
         match (self.phase, outcome) {
             (Phase::Prepare, TxnOutcome::Unsupported) if self.claims(at) => {
-                self.replan(Replan::Anchor(self.home.clone()))
+                self.is_claim_refused = true;
+                self.replan(Replan::Anchor(self.home.clone()));
             }
             (_, TxnOutcome::Unsupported) => return Err(TxnFailure::Unsupported),
             (Phase::Bind, outcome) => self.on_bind_outcome(&outcome, now)?,
@@ -568,7 +572,8 @@ impl Coordinator {
     /// Returns true if the `Prepare` of this part must record a moved anchor.
     fn claims(&self, at: usize) -> bool {
         let is_home = self.participants[at].steps.end == self.whole.steps.len();
-        (self.idempotency.is_some() && is_home && self.is_moved()).or_bug(Bug::MovedAnchorNotClaimed, || false)
+        (self.idempotency.is_some() && is_home && self.is_moved() && !self.is_claim_refused)
+            .or_bug(Bug::MovedAnchorNotClaimed, || false)
     }
 
     fn commit(&mut self, at: usize, wait: Duration) {

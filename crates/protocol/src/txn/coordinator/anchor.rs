@@ -4,7 +4,7 @@
 //! few round trips, and then releases its locks. If that happens repeatedly, the next attempt prepares all parts in ring
 //! order, and commits an empty part.
 
-use super::{Coordinator, Phase, Replan, TxnFailure};
+use super::{Coordinator, Phase, RETRY_DELAY, Replan, TxnFailure};
 use crate::command::Idempotency;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
@@ -88,6 +88,8 @@ impl Coordinator {
     /// Ends an attempt whose [patience](Self::patience) has run out.
     pub(super) fn on_patience_ended(&mut self) {
         *(if self.phase == Phase::Commit { &mut self.expired_commits } else { &mut self.expired_prepares }) += 1;
+        // A full queue refuses at once.
+        self.next_delay = RETRY_DELAY;
         self.replan(if self.expired_commits < MAX_EXPIRED_COMMITS { Replan::Choose } else { Replan::Order });
     }
 
