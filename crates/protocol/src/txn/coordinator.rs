@@ -542,7 +542,7 @@ impl Coordinator {
     }
 
     fn needs_probe(&self, at: usize) -> bool {
-        let may_hold_locks = at > 0 || !self.is_ordered || self.participants[at].decides;
+        let may_hold_locks = at > 0 || !self.is_ordered && self.parts() > 2 || self.participants[at].decides;
         may_hold_locks && !self.participants[at].is_responsive
     }
 
