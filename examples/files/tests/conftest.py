@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from dev_cluster import free_offset
 from files import SOURCE, Files, blocks
 from harness import TOP, Terminal, until
+from network import PrivateNetwork
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -27,7 +29,19 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def cluster(program: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
+def network(program: Path) -> PrivateNetwork | None:
+    """Depends on `program`, because the namespace has no route for downloading Go."""
+    if obstacle := PrivateNetwork.obstacle():
+        assert not os.environ.get("SCATTER_RUN_ALL"), obstacle
+        warnings.warn(f"skipped the partitions; {obstacle}", stacklevel=1)
+        return None
+    return PrivateNetwork()
+
+
+@pytest.fixture(scope="session")
+def cluster(
+    program: Path, network: PrivateNetwork | None, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Terminal]:
     (command,) = blocks("sh")
     with Terminal(tmp_path_factory.mktemp("cluster"), free_offset()) as terminal:
         process = terminal.start(*command.split(), "--ports", str(terminal.offset), SCATTER_POLICY__SPLIT="false")

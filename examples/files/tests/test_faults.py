@@ -1,6 +1,6 @@
 """Races the operations and checks the tree online, while processes are killed or cut off and groups split and merge.
 
-A pause stands for a network partition: connections stay open and silent, and the process later acts on old messages.
+A paused process later acts on old messages. A partitioned node keeps running, so its timers expire.
 """
 
 import itertools
@@ -16,9 +16,10 @@ from threading import Event
 
 import pytest
 
-from dev_cluster import kill_node, merge, restart_node, split
+from dev_cluster import kill_node, merge, restart_node, send, split
 from files import Files, variables
 from harness import Terminal, until
+from network import PrivateNetwork
 
 # Four racers have up to three files of up to 100 bytes each.
 QUOTA = 200
@@ -28,6 +29,7 @@ CHANGES = [f"{operation} ok" for operation in ("mkdir", "create", "mv", "rm", "r
 EXPECTED = [*CHANGES, "read ok", "ls ok", "create disk quota exceeded", "rmdir directory not empty"]
 # Each snapshot pauses the writers briefly.
 CHECK_INTERVAL = 0.3
+NODES = (1, 2, 3)
 
 
 def is_checked(files: Files) -> bool:
@@ -94,8 +96,32 @@ def paused(pid: int) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
+def pid_of(cluster: Terminal, node: int) -> int:
+    return int((cluster.directory / f"data/node-{node}.pid").read_text())
+
+
+def metric(cluster: Terminal, node: int, name: str) -> float:
+    _, page = send(7100 + node + cluster.offset, "GET", "/metrics")
+    (value,) = re.findall(rf"^scatter_{name} (\S+)$", page, re.MULTILINE)
+    return float(value)
+
+
+def partition_a_leader(network: PrivateNetwork, cluster: Terminal, load: Load) -> None:
+    node = max(NODES, key=lambda node: metric(cluster, node, "groups_led"))
+    ports = {node: 7000 + node + cluster.offset for node in NODES}
+    start = time.monotonic()
+    with network.isolated(pid_of(cluster, node), ports[node], list(ports.values())):
+        until(lambda: metric(cluster, node, "groups_led") == 0, "the partitioned leader to step down")
+        received = metric(cluster, node, "peer_received_frames_total")
+        load.wait_for_recovery()
+        assert metric(cluster, node, "peer_received_frames_total") == received, "the partition leaks"
+    until(lambda: metric(cluster, node, "peer_received_frames_total") > received, "the end of the partition")
+    until(lambda: metric(cluster, node, "has_leader") == 1, "the node's return")
+    print(f"node {node} was partitioned, and returned after {time.monotonic() - start:.1f} s")
+
+
 def test_faults_do_not_damage_the_tree(
-    files: Files, cluster: Terminal, terminal: Terminal, pytestconfig: pytest.Config
+    files: Files, network: PrivateNetwork | None, cluster: Terminal, terminal: Terminal, pytestconfig: pytest.Config
 ) -> None:
     deadline, port = time.monotonic() + pytestconfig.getoption("--seconds"), terminal.spare_ports[0]
     gateway = terminal.gateway(port)
@@ -108,13 +134,15 @@ def test_faults_do_not_damage_the_tree(
         return load.count("unknown")
 
     with closing(Load(files, terminal, port)) as load:
-        for victim in itertools.cycle((1, 2, 3)):
+        for victim in itertools.cycle(NODES):
             for key in SPLITS:
                 split(terminal, key)
                 load.wait_for_recovery()
 
-            for node in (1, 2, 3):
-                with paused(int((cluster.directory / f"data/node-{node}.pid").read_text())):
+            if network:
+                partition_a_leader(network, cluster, load)
+            for node in NODES:
+                with paused(pid_of(cluster, node)):
                     load.wait_for_changes()
                 load.wait_for_recovery()
             until(cut_off_the_racers, "an unknown outcome")
