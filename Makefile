@@ -232,7 +232,7 @@ chirp-test: deps ## Tests Chirp in Chromium while nodes are killed and groups sp
 	@scripts/tools.sh curl jq >/dev/null
 	@$(WITH_PROGRAMS) exec scripts/browser.sh examples/chirp/tests $(ARGS)
 
-files-test: deps ## Tests examples/files with kills, pauses, splits and merges; ARGS="-s --seconds=600" runs longer
+files-test: deps ## Tests examples/files with kills, partitions, splits and merges; ARGS="-s --seconds=600" runs longer
 	@$(BUILD) $(PROGRAMS)
 	@scripts/tools.sh curl >/dev/null
 	@python=$$(scripts/python.sh python/tests/requirements.txt); \
