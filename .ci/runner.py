@@ -15,6 +15,9 @@ from steps import Record, Step, describe_checkout, load
 
 # The default of CI_BUDGET_MINUTES. It leaves a slow host 15 minutes to finish its last long step within 90 minutes.
 BUDGET_MINUTES = 75
+# The default of CI_LIMIT_MINUTES. The steps that it stops have time to clean up within 90 minutes.
+LIMIT_MINUTES = 85
+OUT_OF_TIME = "not run: the time limit has passed"
 POLL_SECONDS = 0.05
 # The time between SIGTERM and SIGKILL, in which a step removes its containers and mounts.
 CLEANUP_SECONDS = 60
@@ -80,8 +83,8 @@ class Job:
             self.stop("timed out")
 
     def finish(self, failure: str) -> None:
-        self.failed = bool(failure)
-        self.result = f"FAILED: {failure}" if failure else "passed"
+        self.failed = failure not in ("", OUT_OF_TIME)
+        self.result = f"FAILED: {failure}" if self.failed else failure or "passed"
         print(f"\n== ci: {self.step.name}: {self.result} ==", *self.output(), sep="\n")
         if failure:
             self.record.delete()
@@ -127,12 +130,25 @@ def start_ready(jobs: list[Job], deadline: float | None, interrupted: bool) -> N
                 job.result = f"not run: its {job.step.minutes:g} minutes do not fit into the time budget"
 
 
-def run(jobs: list[Job], deadline: float | None) -> None:
+def give_up(jobs: list[Job]) -> None:
+    """Ends the unfinished steps that are not essential, so that a slow host still gives a verdict on the others."""
+    for job in jobs:
+        if job.result or job.step.essential:
+            continue
+        if job.process:
+            job.stop(OUT_OF_TIME)
+        else:
+            job.result = OUT_OF_TIME
+
+
+def run(jobs: list[Job], deadline: float | None, limit: float | None) -> None:
     received: set[int] = set()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: received.add(number))
     try:
         while not all(job.result for job in jobs):
+            if limit is not None and time.monotonic() >= limit:
+                give_up(jobs)
             start_ready(jobs, deadline, interrupted=bool(received))
             time.sleep(POLL_SECONDS)
             for job in running(jobs):
@@ -174,12 +190,12 @@ def plan(step: Step, logs: Path, records: Path, forced: bool) -> Job:
     return job
 
 
-def budget_seconds() -> float:
-    text = os.environ.get("CI_BUDGET_MINUTES") or BUDGET_MINUTES
+def seconds_of(variable: str, default_minutes: float) -> float:
+    text = os.environ.get(variable) or default_minutes
     try:
         return 60 * float(text)
     except ValueError:
-        raise ValueError(f"CI_BUDGET_MINUTES must be a number, not {text}") from None
+        raise ValueError(f"{variable} must be a number, not {text}") from None
 
 
 def main() -> int:
@@ -192,7 +208,7 @@ def main() -> int:
     options = parser.parse_args()
     forced = options.all or bool(options.steps)
     try:
-        budget = budget_seconds()
+        budget, limit = seconds_of("CI_BUDGET_MINUTES", BUDGET_MINUTES), seconds_of("CI_LIMIT_MINUTES", LIMIT_MINUTES)
         jobs = [plan(step, options.logs, options.records, forced) for step in load(options.steps)]
     except ValueError as error:
         parser.error(str(error))
@@ -203,7 +219,7 @@ def main() -> int:
     options.logs.mkdir(parents=True, exist_ok=True)
     print(f"ci: a step's output is shown when it ends; follow it meanwhile in {options.logs}")
     began = time.monotonic()
-    run(jobs, deadline=None if forced else began + budget)
+    run(jobs, deadline=None if forced else began + budget, limit=None if forced else began + limit)
     summarize(jobs, began)
     return int(any(job.failed for job in jobs))
 

@@ -22,6 +22,8 @@ class Step:
     """Steps that share a lock never run at the same time."""
     idle: bool = False
     """The step only gets CPU time that the others leave unused."""
+    essential: bool = False
+    """A plain run waits for the step even beyond its time limit."""
     inputs: Sequence[str] = ()
     """Git pathspecs, which mark a long step. It is skipped if it has passed here with the same contents of them."""
     minutes: float = 0

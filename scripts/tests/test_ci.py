@@ -14,6 +14,7 @@ TOP = Path(__file__).resolve().parents[2]
 def cache(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SCATTER_CACHE", str(tmp_path_factory.mktemp("cache")))
     monkeypatch.delenv("CI_BUDGET_MINUTES", raising=False)
+    monkeypatch.delenv("CI_LIMIT_MINUTES", raising=False)
 
 
 def define(*steps: str) -> None:
@@ -152,6 +153,22 @@ def test_the_budget_binds_only_the_long_steps_of_a_plain_run(force: str, monkeyp
     assert results(output)["short"] == "passed"
     assert output.endswith(" s; not run: long\n")
     assert results(ci(force))["long"] == "passed"
+
+
+def test_the_time_limit_spares_essential_steps_and_hides_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    define(
+        'slow = {run = "exec sleep 100", locks = ["x"]}',
+        'waiting = {run = "true", locks = ["x"]}',
+        'needed = {run = "false", locks = ["x"], essential = true}',
+    )
+    monkeypatch.setenv("CI_LIMIT_MINUTES", "0.01")
+    output = ci(code=1)
+    late = "not run: the time limit has passed"
+    assert results(output) == {"slow": late, "waiting": late, "needed": "FAILED: exit code 1"}
+    assert "ci: FAILED (needed)" in output
+    assert output.endswith(" s; not run: slow, waiting\n")
+    monkeypatch.setenv("CI_LIMIT_MINUTES", "0")
+    assert results(ci("waiting")) == {"waiting": "passed"}
 
 
 def test_mistakes_in_the_steps_are_errors() -> None:
