@@ -235,7 +235,7 @@ fn dev_is_ready_with_its_splits_and_keeps_them() {
     let _running = dev(scratch.path(), offset, 2, &options);
     assert_eq!(groups(), first);
     let status = get(node, "/v1/status");
-    assert_eq!(status["settings"]["policy"]["merge"], false, "{status}");
+    assert_eq!(status["settings"]["policy.merge"], false, "{status}");
 }
 
 #[test]
