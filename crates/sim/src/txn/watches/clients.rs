@@ -144,10 +144,9 @@ impl World {
         if matches!(reader.link, Link::Disconnected) {
             let spec = reader.mirror.spec.clone();
             if let Some(whole) = reader.whole.as_ref().filter(|whole| whole.holdback.is_none()) {
+                // The new connection continues from the released events, which may end inside the listing.
                 reader.cursor.clone_from(&whole.cursor);
-                if reader.cursor.is_none() {
-                    reader.mirror = Mirror::new(spec.clone());
-                }
+                reader.mirror = whole.mirror.clone();
                 reader.mirror.may_repeat = true;
             }
             let cursor = reader.cursor.as_ref().map(|it| Cursor::decode(&it.encode(CLUSTER, &spec), CLUSTER, &spec));
