@@ -1,8 +1,8 @@
 //! Moves the anchor to a contended part, so that its keys are never locked.
 //!
 //! The attempt then holds later keys while its `Commit` waits, which could close a cycle. It therefore waits only for a
-//! few round trips, and then releases its locks. If that happens repeatedly, the next attempt prepares all parts in ring
-//! order, and commits an empty part.
+//! few round trips, and then releases its locks. If that happens repeatedly, the next attempt prepares all parts in
+//! ring order, and commits an empty part.
 
 use super::{Coordinator, Phase, RETRY_DELAY, Replan, TxnFailure};
 use crate::command::Idempotency;
