@@ -74,7 +74,7 @@ impl<'a> Snapshot<'a> {
         };
         let mut polls = 0;
         let Cut { id, parts } = loop {
-            match self.fetch(&request).await {
+            match self.fetch(request).await {
                 Err(failure) if polls < LEVEL_POLLS && failure.problem.iter().any(|it| it.is_upgrade_incomplete()) => {
                     polls += 1;
                     tokio::time::sleep(LEVEL_POLL_INTERVAL).await;
