@@ -210,6 +210,7 @@ impl Shared {
             | ReplyBody::Usage { .. }
             | ReplyBody::Partitions { .. }
             | ReplyBody::Recorded { .. }
+            | ReplyBody::RecordMoved { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::Description { .. } => {
                 return Err(NodeError::Failed(format!("node {node} sent an unexpected reply")));
@@ -282,6 +283,7 @@ impl Shared {
             | ReplyBody::Usage { .. }
             | ReplyBody::Partitions { .. }
             | ReplyBody::Recorded { .. }
+            | ReplyBody::RecordMoved { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))

@@ -13,7 +13,7 @@ use scatter_protocol::txn::TxnOutcome;
 use scatter_protocol::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
-use scatter_protocol::usage::{GroupPartitions, GroupUsage};
+use scatter_protocol::usage::{GroupPartitions, GroupUsage, RecordQuery};
 use scatter_protocol::wait::Wakeup;
 use scatter_protocol::watch::{HistoryPage, PollReply};
 use scatter_protocol::{codec_enum, codec_struct};
@@ -266,6 +266,11 @@ pub enum ReplyBody {
         /// True if a retry of the write would not be executed.
         is_recorded: bool,
     },
+    /// The reply to [`crate::request::ClientBody::FindRecord`] if the record is a pointer to a moved anchor.
+    RecordMoved {
+        /// The query for the outcome at that anchor.
+        query: Box<RecordQuery>,
+    },
 }
 
 codec_enum!(ReplyBody {
@@ -290,6 +295,7 @@ codec_enum!(ReplyBody {
     19 => Usage { usage },
     20 => Partitions { partitions },
     21 => Recorded { is_recorded },
+    22 => RecordMoved { query },
 });
 
 /// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
@@ -315,6 +321,9 @@ impl ReplyBody {
             && version < TxnOutcome::ANCHORED_SINCE
         {
             *outcome = TxnOutcome::Unknown;
+        } else if matches!(self, Self::RecordMoved { .. }) && version < TxnOutcome::ANCHORED_SINCE {
+            // The client cannot follow the pointer, so its retry writes nothing and has an unknown outcome.
+            *self = Self::Recorded { is_recorded: true };
         }
     }
 }

@@ -677,6 +677,19 @@ fn only_version_12_learns_of_a_moved_anchor() {
 }
 
 #[test]
+fn only_version_12_learns_of_a_moved_record() {
+    let query = Box::new(RecordQuery::of_extended_put(Key::new("k").unwrap(), "once".into()));
+    let moved = ReplyBody::RecordMoved { query };
+    assert_eq!(moved.to_bytes()[0], 22);
+    (0..moved.to_bytes().len()).try_for_each(|cut| check(&moved, cut)).expect("a round trip");
+    for (version, expected) in [(12, moved.clone()), (11, ReplyBody::Recorded { is_recorded: true })] {
+        let mut reply = moved.clone();
+        reply.downgrade(version);
+        assert_eq!(reply, expected);
+    }
+}
+
+#[test]
 fn replies_with_attributes_round_trip() {
     let attributes = Attributes::new(Some(Version(1)), "m".into(), Some(SessionId { nonce: 2, created: Version(3) }));
     for reply in replies_with(&attributes) {

@@ -157,6 +157,7 @@ impl<W: Work> RetryLoop<'_, W> {
             | ReplyBody::Usage { .. }
             | ReplyBody::Partitions { .. }
             | ReplyBody::Recorded { .. }
+            | ReplyBody::RecordMoved { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Description { .. }

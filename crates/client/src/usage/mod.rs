@@ -160,12 +160,21 @@ impl Client {
     #[doc(hidden)]
     pub async fn is_recorded(&self, query: RecordQuery, timeout: Option<Duration>) -> Result<bool, UsageError> {
         let _permit = self.admit_read()?;
-        let at: Position = query.key.position();
-        match self.ask_leader_at(&at, ClientBody::FindRecord { query: Box::new(query) }, self.deadline(timeout)).await?
-        {
+        let deadline = self.deadline(timeout);
+        let mut reply = self.find_record(Box::new(query), deadline).await?;
+        // Two reads are still linearizable: an outcome that the second misses was also absent at the first.
+        if let ReplyBody::RecordMoved { query } = reply {
+            reply = self.find_record(query, deadline).await?;
+        }
+        match reply {
             ReplyBody::Recorded { is_recorded } => Ok(is_recorded),
             _ => Err(calls::unexpected()),
         }
+    }
+
+    async fn find_record(&self, query: Box<RecordQuery>, deadline: Instant) -> Result<ReplyBody, UsageError> {
+        let at: Position = query.key.position();
+        self.ask_leader_at(&at, ClientBody::FindRecord { query }, deadline).await
     }
 }
 

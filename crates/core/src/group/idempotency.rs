@@ -173,31 +173,48 @@ pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), suffix: &[u8]
     Queue::IDEMPOTENCY.index_key(tablet, age, suffix)
 }
 
-/// Returns true if the group would answer the write from a record instead of executing it, or `None` for a key outside
-/// `tablets`. A record of a different request also counts, because it makes the write fail.
-pub fn is_recorded(
+/// The answer to a [`RecordQuery`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RecordStatus {
+    /// The write would be executed.
+    Absent,
+    /// The write would not be executed. A different request's outcome also counts, because it makes the write fail.
+    Recorded,
+    /// The record is a pointer to a moved anchor, and its attempt may have failed. This query finds the outcome.
+    Moved(RecordQuery),
+}
+
+/// Looks up the record of a write. Returns `None` for a key outside `tablets`.
+pub fn find_record(
     read: &impl Read,
     tablets: &TabletMap,
     level: FeatureLevel,
     query: &RecordQuery,
-) -> Result<Option<bool>, StoreError> {
+) -> Result<Option<RecordStatus>, StoreError> {
     let RecordQuery { key, method, idempotency_key, is_extended_put } = query;
     let Some(piece) = tablets.find(&key.position().0) else { return Ok(None) };
     let get = |method| {
         read.get(&layout::data_key(piece.tablet, Keyspace::Idempotency, &key_suffix(key, method, idempotency_key)))
     };
-    let has_own = get(*method)?.is_some();
-    if has_own || *method != TRANSACTION || !Rule::PutsShareRecords.holds_at(level) {
-        return Ok(Some(has_own));
+    if let Some(Record { digest, outcome, .. }) = get(*method)?.map(Record::parse).transpose()? {
+        let CommandOutcome::Txn(TxnOutcome::Anchored { anchor }) = outcome else {
+            return Ok(Some(RecordStatus::Recorded));
+        };
+        let claimed = Idempotency { key: idempotency_key.clone(), method: *method, digest };
+        return Ok(Some(RecordStatus::Moved(RecordQuery::of_write(anchor, &claimed.at_moved_anchor()))));
+    }
+    if *method != TRANSACTION || !Rule::PutsShareRecords.holds_at(level) {
+        return Ok(Some(RecordStatus::Absent));
     }
     // This is the rule of `replayed_commit`.
     let of_put = get(PUT)?.map(Record::parse).transpose()?;
-    Ok(Some(of_put.is_some_and(|record| *is_extended_put || matches!(record.outcome, CommandOutcome::Txn(_)))))
+    let is_shared = of_put.is_some_and(|record| *is_extended_put || matches!(record.outcome, CommandOutcome::Txn(_)));
+    Ok(Some(if is_shared { RecordStatus::Recorded } else { RecordStatus::Absent }))
 }
 
 impl<S: Store> super::StateMachine<S> {
     /// Returns true if a write of `key` is recorded under this idempotency key. A retry of that write would not be
-    /// executed.
+    /// executed. A pointer counts too: a write of one key never moves its anchor, so it would fail with a mismatch.
     pub fn has_idempotency_record(&self, key: &Key, idempotency: &Idempotency) -> Result<bool, StoreError> {
         let Some(piece) = self.tablets().find(&key.position().0) else { return Ok(false) };
         let has = |method| {

@@ -40,7 +40,7 @@ pub use count::{Correction, Recount, non_negative};
 pub use date::date_of_write;
 pub(crate) use expiry::EXPIRY_GRACE_MICROS;
 pub use expiry::ExpiryList;
-pub use idempotency::{IDEMPOTENCY_RECORD_BYTES, is_recorded};
+pub use idempotency::{IDEMPOTENCY_RECORD_BYTES, RecordStatus, find_record};
 pub use kv::{ValueRead, read, read_served};
 pub(crate) use lanes::newest_lanes;
 pub use limits::{BufferLimits, Limits};

@@ -1,15 +1,17 @@
 //! Transactions whose hottest part decides.
 
+use crate::harness::shipped_level;
 use crate::transactions::fixtures::{add, commit, each, id, key, lock};
 use crate::transactions::ring::{Ending, Ring, TIMEOUT};
 use scatter_core::codec::Decode;
 use scatter_core::command::Outcome;
-use scatter_core::group::Limits;
+use scatter_core::group::{Limits, RecordStatus, find_record};
 use scatter_core::ring::Key;
 use scatter_core::txn::{
     Call, Contention, Coordinator, Delivery, Routes, Transaction, TxnCommand, TxnFailure, TxnOutcome, TxnRequest,
 };
 use scatter_core::types::{FeatureLevel, GroupId};
+use scatter_core::usage::RecordQuery;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,6 +110,29 @@ fn retry_follows_the_claim_of_a_request_whose_commit_is_late() {
         assert!(add_to_all(&mut ring, 3, 1, 1).unwrap().replayed);
         assert_eq!(ring.values(&KEYS), ["1"; 3]);
     }
+}
+
+#[test]
+fn pointer_leads_to_a_record_only_after_the_commit() {
+    let find = |ring: &Ring, query: &RecordQuery| {
+        let machine = ring.machine(ring.owner(&query.key).unwrap());
+        find_record(&ring.store, machine.tablets(), shipped_level(), query).unwrap().unwrap()
+    };
+    let (mut ring, transaction) = (three_groups(), each(&KEYS, add(1)));
+    let at_home = RecordQuery::of_transaction(&transaction, "once".into()).unwrap();
+    let coordinator = begin(&ring, 1, 1, transaction);
+    let ending = ring.drive(coordinator, |ring, call| match command_of(call) {
+        Some(TxnCommand::Commit { .. }) => Delivery { outcome: None, in_doubt: true },
+        _ => ring.deliver(call),
+    });
+    assert_eq!(ending, Err(TxnFailure::Unknown));
+    ring.settle();
+    let RecordStatus::Moved(at_anchor) = find(&ring, &at_home) else { panic!("the claim has left no pointer") };
+    assert_eq!(find(&ring, &at_anchor), RecordStatus::Absent);
+
+    assert!(!add_to_all(&mut ring, 2, 9, 1).unwrap().replayed);
+    assert_eq!(find(&ring, &at_anchor), RecordStatus::Recorded);
+    assert_eq!(find(&ring, &at_home), RecordStatus::Moved(at_anchor));
 }
 
 /// The rival holds key 1 and needs key 9. The transaction holds key 9, and its `Commit` needs key 1. No intent times

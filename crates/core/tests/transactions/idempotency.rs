@@ -9,7 +9,7 @@ use scatter_core::attributes::Lifetime;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, CommandOutcome, Idempotency, Outcome};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::{Expiry, Limits, SnapshotSink, is_recorded};
+use scatter_core::group::{Expiry, Limits, RecordStatus, SnapshotSink, find_record};
 use scatter_core::ring::KeyRange;
 use scatter_core::store::map::MapStore;
 use scatter_core::txn::{Action, Commit, Part, TxnCommand, TxnOutcome};
@@ -198,10 +198,13 @@ fn a_write_is_recorded_exactly_if_it_would_not_be_executed() {
                 None => RecordQuery::of_write(key(9), &put_once(9, 0).idempotency.unwrap()),
                 Some(action) => RecordQuery::of_transaction(&each(&[9], action.clone()), "0".into()).unwrap(),
             };
-            let find = |ring: &Ring| is_recorded(&ring.store, ring.machine(FIRST).tablets(), level, &query).unwrap();
-            assert_eq!(find(&ring), Some(false));
+            let find = |ring: &Ring| find_record(&ring.store, ring.machine(FIRST).tablets(), level, &query).unwrap();
+            assert_eq!(find(&ring), Some(RecordStatus::Absent));
             assert!(is_executed(&mut ring, 1, first));
-            assert_eq!(find(&ring), Some(!is_executed(&mut ring, 2, second)), "{level:?}: {first:?}, {second:?}");
+            let status = find(&ring);
+            let expected =
+                if is_executed(&mut ring, 2, second) { RecordStatus::Absent } else { RecordStatus::Recorded };
+            assert_eq!(status, Some(expected), "{level:?}: {first:?}, {second:?}");
         }
     }
 }

@@ -124,6 +124,7 @@ fn answer(body: &ReplyBody) -> &'static str {
         | ReplyBody::Usage { .. }
         | ReplyBody::Partitions { .. }
         | ReplyBody::Recorded { .. }
+        | ReplyBody::RecordMoved { .. }
         | ReplyBody::SessionChecked { .. } => "done",
         ReplyBody::Timed { .. } => "times",
     }

@@ -5,9 +5,10 @@ use crate::apply::UsageJob;
 use crate::driver::events::{Event, ReadAt, Waiter, store_error_reply};
 use crate::serving::{ReadError, ReplicaView, ServingState};
 use crate::storage::rocks::DiskReader;
+use scatter_auth::Permission;
 use scatter_core::admission::Demand;
 use scatter_core::command::MAX_IDEMPOTENCY_KEY_BYTES;
-use scatter_core::group::is_recorded;
+use scatter_core::group::{RecordStatus, find_record};
 use scatter_core::ring::{MAX_POSITION_BYTES, Position};
 use scatter_core::serving::{ReadBasis, ReplicaRead};
 use scatter_core::usage::{Purpose, RecordQuery, UsageQuery};
@@ -88,20 +89,23 @@ impl NodeService {
         let Some(replica) = self.serving.find(&query.key) else {
             return waiter.answer(self.not_owner(Some(&query.key)));
         };
-        self.admit(replica.group, Demand::READ, waiter, move |service, waiter| {
+        self.admit(replica.group, Demand::READ, waiter, move |service, mut waiter| {
             let service = service.clone();
             tokio::spawn(async move {
-                let reply = service.read_record(&replica, query).await;
-                waiter.answer(reply.map_or_else(|refusal| refusal, |is_recorded| ReplyBody::Recorded { is_recorded }));
+                let reply = match service.read_record(&replica, query).await {
+                    Ok(status) => record_reply(status, &mut waiter),
+                    Err(refusal) => refusal,
+                };
+                waiter.answer(reply);
             });
         });
     }
 
-    async fn read_record(&self, replica: &ReplicaView, query: RecordQuery) -> Result<bool, ReplyBody> {
+    async fn read_record(&self, replica: &ReplicaView, query: RecordQuery) -> Result<RecordStatus, ReplyBody> {
         self.confirm(replica.group, ReadAt::Voter).await?;
         let (serving, replica) = (self.serving.clone(), self.refreshed(replica, &query.key.position())?);
         match self.serving.disk_reads.run(move || serving.read_record(&replica, &query)).await {
-            Some(Ok(is_recorded)) => Ok(is_recorded),
+            Some(Ok(status)) => Ok(status),
             Some(Err(ReadError::Failed(error))) => Err(store_error_reply(&error)),
             Some(Err(ReadError::NotPermitted | ReadError::NotInMemory)) | None => {
                 Err(ReplyBody::refused(Refusal::Sealed))
@@ -110,11 +114,24 @@ impl NodeService {
     }
 }
 
+/// Hides a pointer from a sender that may not use its anchor. That sender's request must be a different one, so the
+/// pointer makes it fail.
+fn record_reply(status: RecordStatus, waiter: &mut Waiter) -> ReplyBody {
+    let caller = waiter.responder().and_then(|responder| responder.caller.as_ref());
+    match status {
+        RecordStatus::Moved(query) if caller.is_none_or(|it| it.may(Permission::ReadOrWrite(query.key.bytes()))) => {
+            ReplyBody::RecordMoved { query: Box::new(query) }
+        }
+        RecordStatus::Moved(_) | RecordStatus::Recorded => ReplyBody::Recorded { is_recorded: true },
+        RecordStatus::Absent => ReplyBody::Recorded { is_recorded: false },
+    }
+}
+
 impl ServingState {
     /// Takes the steps of a confirmed read. Locks do not matter, because a record is written with the decision.
-    fn read_record(&self, replica: &ReplicaView, query: &RecordQuery) -> Result<bool, ReadError> {
+    fn read_record(&self, replica: &ReplicaView, query: &RecordQuery) -> Result<RecordStatus, ReadError> {
         let read = ReplicaRead::begin(ReadBasis::Confirmed, &replica.gate)?.prepare(&self.context(replica), None)?;
-        let found = is_recorded(&DiskReader(&self.store), &replica.tablets, replica.level, query)?;
+        let found = find_record(&DiskReader(&self.store), &replica.tablets, replica.level, query)?;
         read.finish(&replica.gate, crate::host::clock::instant)?;
         found.ok_or(ReadError::NotPermitted)
     }

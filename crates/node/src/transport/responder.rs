@@ -67,7 +67,7 @@ pub struct Responder {
     /// unit of the connection's quota for scans or long polls.
     reserved: Option<OwnedSemaphorePermit>,
     poll: Option<Box<AdmittedPoll>>,
-    /// The sender of a request that can name a session.
+    /// The sender of a request that can name a session, or find the pointer to an anchor.
     pub(crate) caller: Option<Caller>,
 }
 
@@ -303,6 +303,7 @@ impl Client {
             | ReplyBody::NoView { .. }
             | ReplyBody::Usage { .. }
             | ReplyBody::Recorded { .. }
+            | ReplyBody::RecordMoved { .. }
             | ReplyBody::Left => body,
         }
     }
@@ -413,7 +414,10 @@ impl Client {
             | ClientBody::RangeCutPage { .. }
             | ClientBody::Partitions { .. }
             | ClientBody::Sessions { .. } => responder.reserved = Some(self.pages.clone().try_acquire_owned()?),
-            ClientBody::Txn { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
+            ClientBody::Txn { .. }
+            | ClientBody::CheckSession { .. }
+            | ClientBody::LookUpSessions { .. }
+            | ClientBody::FindRecord { .. } => {
                 responder.caller = Some(caller.clone());
             }
             ClientBody::Describe => responder.reserved = Some(self.descriptions.clone().try_acquire_owned()?),

@@ -25,7 +25,7 @@ impl RecordQuery {
     /// The method of a transaction.
     const TRANSACTION: u8 = b'T';
 
-    /// Describes a plain put or delete.
+    /// Describes a plain put or delete, or the `Commit` at a moved anchor.
     #[must_use]
     pub fn of_write(key: Key, idempotency: &Idempotency) -> Self {
         Self { key, method: idempotency.method, idempotency_key: idempotency.key.clone(), is_extended_put: false }

@@ -1,10 +1,12 @@
 //! Usage, partitions, idempotency records and hot keys, through the client library and the nodes' status.
 
 use crate::scans::split_at;
+use crate::transactions::{KEYS, ThreeGroups};
 use crate::txn_client::{connect, three_groups};
 use scatter_client::txn::{Op, Txn};
 use scatter_client::{Client, Key, Scan};
-use scatter_core::txn::{Action, Transaction};
+use scatter_core::txn::{Action, Part, Prepare, Transaction, TxnCommand, TxnId, TxnOutcome};
+use scatter_core::types::{ClientId, Version};
 use scatter_core::usage::RecordQuery;
 use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
@@ -21,6 +23,32 @@ fn expect_usage(runtime: &Runtime, client: &Client, prefix: &str, keys: u64, byt
         let usage = runtime.block_on(client.usage_for_quota(prefix.as_bytes(), None)).expect("measured");
         (usage.keys, usage.bytes, usage.is_exact) == (keys, bytes, true)
     });
+}
+
+#[test]
+fn a_claimed_transaction_is_recorded_only_after_its_commit() {
+    let (ring, runtime) = (ThreeGroups::start(1), Runtime::new().expect("a runtime"));
+    let client = runtime.block_on(connect(&ring.cluster));
+    let [anchor, _, home] = KEYS.map(key);
+    let delete = |keys: &[&Key]| Transaction {
+        then: keys.iter().map(|key| ((*key).clone(), Action::Delete)).collect(),
+        ..Transaction::default()
+    };
+    let transaction = delete(&[&anchor, &home]);
+    let query = RecordQuery::of_transaction(&transaction, "once".into()).expect("a write");
+    let is_recorded = || runtime.block_on(client.is_recorded(query.clone(), None));
+
+    // The coordinator disappears after its claim.
+    let id = TxnId { client_id: ClientId(1), lane: 0, sequence: 1, revision: Version(0) };
+    let prepare = Prepare { id, anchor: anchor.clone(), timeout_ms: 1_000, part: Part::whole(delete(&[&home])) };
+    let idempotency = transaction.idempotency("once".into()).expect("a short key");
+    let claim = TxnCommand::Claim { prepare, idempotency };
+    wait::until_true("the claim is accepted", || matches!(ring.send(&claim), TxnOutcome::Prepared { .. }));
+    assert_eq!(is_recorded(), Ok(false));
+
+    let repeat = Txn::new().then([Op::delete(&anchor), Op::delete(&home)]).idempotency_key("once");
+    assert!(!runtime.block_on(client.commit(repeat)).expect("committed").replayed);
+    assert_eq!(is_recorded(), Ok(true));
 }
 
 #[test]

@@ -30,6 +30,16 @@ const MAX_EXPIRED_COMMITS: u32 = 3;
 /// The [`Idempotency::method`] of a record at a moved anchor.
 const MOVED: u8 = b'M';
 
+impl Idempotency {
+    /// Returns the idempotency key under which a moved anchor records the outcome. Its scope is this very transaction,
+    /// because the claim at the home has made all other checks.
+    #[must_use]
+    pub fn at_moved_anchor(&self) -> Self {
+        let key = xxh3_128(&[&self.digest.to_le_bytes(), &self.key[..]].concat());
+        Self { key: Bytes::copy_from_slice(&key.to_le_bytes()), method: MOVED, digest: self.digest }
+    }
+}
+
 impl Coordinator {
     /// Chooses the first attempt's anchor, if the transaction may move it.
     pub(super) fn plan_anchor(&mut self, contention: Option<Arc<Contention>>) {
@@ -102,15 +112,10 @@ impl Coordinator {
         self.contention.iter().for_each(|contention| contention.note_conflict(self.step_keys(at)));
     }
 
-    /// Returns the idempotency key for the `Commit`. At a moved anchor, its scope is this very transaction, because the
-    /// claim at the home has made all other checks.
+    /// Returns the idempotency key for the `Commit`.
     pub(super) fn committed_idempotency(&self) -> Option<Idempotency> {
-        let idempotency = self.idempotency.clone()?;
-        if !self.is_moved() {
-            return Some(idempotency);
-        }
-        let key = xxh3_128(&[&idempotency.digest.to_le_bytes(), &idempotency.key[..]].concat());
-        Some(Idempotency { key: Bytes::copy_from_slice(&key.to_le_bytes()), method: MOVED, ..idempotency })
+        let idempotency = self.idempotency.as_ref()?;
+        Some(if self.is_moved() { idempotency.at_moved_anchor() } else { idempotency.clone() })
     }
 
     /// Returns true if the anchor is not the home.
