@@ -186,15 +186,7 @@ async fn export_reads_a_snapshot_and_frees_it_even_after_a_failure() {
     server.expect(8, &["export", "a"], "").await;
     assert_eq!(requests()[2..], ["DELETE /v1/cuts/c?prefix=a"]);
 
-    // A new cluster refuses only at first.
-    let refuse = || server.next(503, "", r#"{"type":"urn:scatter:problem:upgrade-incomplete","detail":"D"}"#);
-    refuse();
-    begin();
-    server.next(403, "", PROBLEM);
-    server.next(204, "", "");
-    server.expect(8, &["export", "a"], "").await;
-
-    (0..=10).for_each(|_| refuse());
+    server.next(503, "", r#"{"type":"urn:scatter:problem:upgrade-incomplete","detail":"D"}"#);
     let failed = server.run(&["export"], b"").await;
     assert!(!failed.status.success() && text(&failed.stderr).contains("--no-snapshot"), "{failed:?}");
 }

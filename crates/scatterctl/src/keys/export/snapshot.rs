@@ -13,11 +13,6 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::time::Duration;
-
-/// How often a refusal during an upgrade is repeated. A new cluster also needs a moment to raise its feature level.
-const LEVEL_POLLS: u32 = 10;
-const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
 struct Cut {
@@ -72,16 +67,7 @@ impl<'a> Snapshot<'a> {
             let hold = if is_retry.replace(true) { format!("&hold={MAX_RANGE_HOLD:?}") } else { String::new() };
             self.pacer.remote.data_request(Method::POST, &format!("/v1/cuts?{}{hold}", self.range))
         };
-        let mut polls = 0;
-        let Cut { id, parts } = loop {
-            match self.fetch(request).await {
-                Err(failure) if polls < LEVEL_POLLS && failure.problem.iter().any(|it| it.is_upgrade_incomplete()) => {
-                    polls += 1;
-                    tokio::time::sleep(LEVEL_POLL_INTERVAL).await;
-                }
-                taken => break taken?,
-            }
-        };
+        let Cut { id, parts } = self.fetch(request).await?;
         let path = self.path.insert(format!("/v1/cuts/{}?{}", encoded(id.as_bytes()), self.range)).clone();
         tokio::spawn(keep(self.pacer.remote.clone(), path, SignalStream::install()?));
         self.cursors.extend(parts.into_iter().map(|part| part.cursor));
