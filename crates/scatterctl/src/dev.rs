@@ -21,7 +21,7 @@ use crate::server::Server;
 use crate::signals::SignalStream;
 use cluster_dir::ClusterDir;
 use layout::{Layout, Member};
-use process::{ChildProcess, is_ready, running_pid, terminate};
+use process::{ChildProcess, probe_readyz, running_pid, terminate};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt as _;
@@ -144,7 +144,7 @@ impl Cluster<'_> {
             }
             let mut still = Vec::new();
             for member in waiting {
-                if let Err(why) = is_ready(self.dir, member).await {
+                if let Err(why) = probe_readyz(member.port).await {
                     still.push((member, why));
                 }
             }

@@ -2,12 +2,7 @@
 
 use super::cluster_dir::ClusterDir;
 use super::layout::Member;
-use crate::address::Address;
-use crate::credentials::ServerCredentials;
 use crate::error::{Exit, Failure};
-use crate::remote::Remote;
-use crate::server::{Effect, Server};
-use reqwest::Method;
 use scatter_wire::platform;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, ExitStatus, Stdio};
@@ -73,24 +68,6 @@ pub(super) fn terminate(dir: &ClusterDir, name: &str, signal: libc::c_int) {
 }
 
 /// The error contains the reason why the program is not ready.
-pub(super) async fn is_ready(dir: &ClusterDir, member: &Member) -> Result<(), String> {
-    probe_readyz(member.port).await?;
-    if member.consul_url().is_none() {
-        return Ok(());
-    }
-    // Consul's API needs the same feature level as snapshots. A cluster reaches it some time after it is ready.
-    let credentials =
-        if member.is_secure { super::secure::credentials(dir, "app") } else { ServerCredentials::default() };
-    let remote = Remote::new(Server::Gateway, Address::parse(&member.url())?, &credentials, Some(PROBE_TIMEOUT));
-    let remote = remote.map_err(|failure| failure.text)?;
-    let snapshot = remote.data_at(Method::GET, "?prefix=consul/&snapshot=true&keys_only=true");
-    match remote.send(snapshot, Effect::Read).await {
-        Err(failure) if failure.exit == Exit::Unavailable => Err(failure.text),
-        // Other failures, such as an expired token, do not pass with time.
-        _ => Ok(()),
-    }
-}
-
 pub(super) async fn probe_readyz(port: u16) -> Result<(), String> {
     let probe = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;

@@ -114,10 +114,6 @@ impl Rig {
         rig.cluster.start_all();
         rig.second_gateway.start();
         rig.second_gateway.wait_ready();
-        // Sessions need the newest feature level.
-        wait::until_true("the feature level rises", || {
-            rig.cluster.nodes[0].status()["replicas"][0]["feature_level"].as_u64() >= Some(9)
-        });
         rig
     }
 
