@@ -289,6 +289,15 @@ impl NodeService {
             .ok_or_else(|| self.not_owner_of(position))
     }
 
+    /// Returns the reply to a request that needs a higher feature level. It is `unsupported`, unless the cluster is new
+    /// and about to raise its level.
+    fn below_level(&self, unsupported: impl FnOnce() -> ReplyBody) -> ReplyBody {
+        if self.serving.view.load().refuses_newest_features {
+            return unsupported();
+        }
+        ReplyBody::refused(Refusal::Unavailable { text: "the new cluster is still raising its feature level".into() })
+    }
+
     fn owner_at(&self, position: &Position) -> Result<Arc<ReplicaView>, ReplyBody> {
         self.serving.groups.load().owner_at(position).cloned().ok_or_else(|| self.not_owner_of(position))
     }

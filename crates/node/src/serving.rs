@@ -280,6 +280,9 @@ pub struct NodeView {
     pub cluster: Option<ClusterId>,
     /// The reason why the node is not ready, if any. It is meaningful only once the node belongs to a cluster.
     pub unready: Option<String>,
+    /// True if a group below the newest feature level refuses the requests that need it. Otherwise the cluster may be
+    /// new and about to raise its level, so clients are told to retry.
+    pub refuses_newest_features: bool,
     /// The status of each local replica.
     pub replicas: Vec<ReplicaStatus>,
     /// The nodes known through gossip.

@@ -5,7 +5,7 @@ use crate::serving::{ReplicaTable, ServingState};
 use bytes::Bytes;
 use scatter_core::degradation::Degraded;
 use scatter_core::policy::{NodeHint, Usage};
-use scatter_core::time::Instant;
+use scatter_core::time::{Instant, LogTime, Wall};
 use scatter_core::types::{FeatureLevel, NodeId};
 use scatter_gossip::{
     Counters, Flags, Gossip, Load, MAX_ZONES, Outgoing, Profile, Settings, StartError, State, ZoneRoundTrip,
@@ -63,8 +63,8 @@ pub struct GossipState {
     revision: u64,
     /// The highest feature level that all known nodes support, and the time of its last change.
     level: (FeatureLevel, Instant),
-    /// True if this process took part in the cluster's bootstrap.
-    has_bootstrapped: bool,
+    /// True if this node is a founder, and the cluster was new when gossip started.
+    began_new: bool,
 }
 
 /// Groups use the feature level common to all known nodes only after that level has been unchanged for this long. The
@@ -73,12 +73,18 @@ pub struct GossipState {
 /// A cluster that is younger than this skips the delay, because its initial members have all just met.
 const LEVEL_STABLE_TIME: Duration = Duration::from_secs(30);
 
+/// Returns true if a cluster that was bootstrapped at `founded` is still new. The two times can be of different clocks.
+#[must_use]
+pub fn is_recent(founded: LogTime, now: Wall) -> bool {
+    Duration::from_micros(now.0.abs_diff(founded.0)) < LEVEL_STABLE_TIME
+}
+
 impl GossipState {
     /// Starts gossip for the node with `identity`, which supports the feature levels up to `level`.
     pub fn start(
         identity: &Identity,
         level: FeatureLevel,
-        has_bootstrapped: bool,
+        began_new: bool,
         settings: Settings,
         seed: u64,
         now: Instant,
@@ -101,7 +107,7 @@ impl GossipState {
             published: None,
             revision: 0,
             level: (FeatureLevel::FIRST, now),
-            has_bootstrapped,
+            began_new,
         })
     }
 
@@ -248,8 +254,18 @@ impl GossipState {
         if self.level.0 != min {
             self.level = (min, now);
         }
-        let is_cluster_new = self.has_bootstrapped && now.since(self.started) < LEVEL_STABLE_TIME;
-        if is_cluster_new || now.since(self.level.1) >= LEVEL_STABLE_TIME { min } else { FeatureLevel::FIRST }
+        if self.is_cluster_new(now) || now.since(self.level.1) >= LEVEL_STABLE_TIME { min } else { FeatureLevel::FIRST }
+    }
+
+    /// Returns true if the cluster is new, and no node is known to keep its groups from rising to `level`.
+    #[must_use]
+    pub fn expects_level(&self, now: Instant, level: FeatureLevel) -> bool {
+        let mut profiles = self.gossip.nodes().filter_map(scatter_gossip::Node::profile);
+        self.is_cluster_new(now) && profiles.all(|profile| profile.flags.level() >= level)
+    }
+
+    fn is_cluster_new(&self, now: Instant) -> bool {
+        self.began_new && self.uptime(now) < LEVEL_STABLE_TIME
     }
 
     /// Returns true if gossip knows every member of every known group.
@@ -371,9 +387,8 @@ mod tests {
         of.iter().map(|(zone, micros)| ZoneRoundTrip { zone: (*zone).to_owned(), micros: *micros }).collect()
     }
 
-    #[test]
-    fn only_a_new_cluster_raises_its_level_at_once() {
-        let identity = Identity {
+    fn identity() -> Identity {
+        Identity {
             cluster_name: String::new(),
             cluster: None,
             node: NodeId(1),
@@ -383,10 +398,32 @@ mod tests {
             peer_address: "127.0.0.1:1".to_owned(),
             http_address: String::new(),
             zone: String::new(),
-        };
+        }
+    }
+
+    #[test]
+    fn only_a_new_cluster_without_a_known_hold_expects_the_level() {
+        let (start, latest, old) = (Instant(1), FeatureLevel::HISTORY, FeatureLevel::FLOOR);
+        for (is_new, offered, expects) in [(true, latest, true), (true, old, false), (false, latest, false)] {
+            let mut gossip = GossipState::start(&identity(), offered, is_new, Settings::default(), 1, start).unwrap();
+            // This founder has not gossiped its level yet.
+            gossip.on_handshake(start, NodeId(2), "127.0.0.1:2");
+            assert_eq!(gossip.expects_level(start, latest), expects);
+            assert!(!gossip.expects_level(start.after(LEVEL_STABLE_TIME), latest));
+        }
+    }
+
+    #[test]
+    fn a_bootstrap_is_recent_on_a_clock_that_is_slightly_ahead_or_behind() {
+        let recent = [70, 71, 129, 130].map(|seconds| is_recent(LogTime(100_000_000), Wall(seconds * 1_000_000)));
+        assert_eq!(recent, [false, true, true, false]);
+    }
+
+    #[test]
+    fn only_a_new_cluster_raises_its_level_at_once() {
         let (start, latest) = (Instant(1), FeatureLevel::HISTORY);
         for (is_new, at_first) in [(true, latest), (false, FeatureLevel::FIRST)] {
-            let mut gossip = GossipState::start(&identity, latest, is_new, Settings::default(), 1, start).unwrap();
+            let mut gossip = GossipState::start(&identity(), latest, is_new, Settings::default(), 1, start).unwrap();
             let mut at = |now, lowest| gossip.common_level(now, Some(lowest));
             assert_eq!(at(start, latest), at_first);
             let later = start.after(LEVEL_STABLE_TIME);

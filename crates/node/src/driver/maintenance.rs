@@ -2,7 +2,7 @@
 
 use super::shutdown::Phase;
 use super::{Driver, ExitReason};
-use crate::cluster::gossip::{GossipState, LocalStatus};
+use crate::cluster::gossip::{GossipState, LocalStatus, is_recent};
 use crate::cluster::policy_runner::{GroupCommand, LocalHost};
 use crate::driver::events::Event;
 use crate::serving::NodeView;
@@ -32,9 +32,11 @@ impl Driver {
         }
         let now = crate::host::clock::instant();
         if self.gossip.is_none() && self.node.cluster().is_some() {
-            let has_bootstrapped = !self.was_bound && self.node.record().binding.is_some();
+            let (binding, wall) = (self.node.record().binding.as_ref(), crate::host::clock::now().wall);
+            // A founder can restart between the bootstrap and the first rise of the feature level.
+            let is_new = binding.is_some_and(|binding| !self.was_bound || is_recent(binding.log_time, wall));
             let (level, settings) = (self.offered_level(), self.gossip_settings.clone());
-            match GossipState::start(&self.identity(), level, has_bootstrapped, settings, rand::random(), now) {
+            match GossipState::start(&self.identity(), level, is_new, settings, rand::random(), now) {
                 Ok(mut gossip) => {
                     self.peers.values().for_each(|known| gossip.on_handshake(now, known.node, &known.peer_address));
                     self.gossip = Some(gossip);

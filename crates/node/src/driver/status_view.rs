@@ -11,7 +11,7 @@ use scatter_core::node::ReplicaStatus;
 use scatter_core::rate::LogThrottle;
 use scatter_core::readiness::{self, Membership};
 use scatter_core::time::Instant;
-use scatter_core::types::GroupId;
+use scatter_core::types::{FeatureLevel, GroupId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +70,10 @@ impl Driver {
         let view = NodeView {
             cluster: self.node.cluster(),
             unready: self.describe_hold().or(stopping).or(unready),
+            refuses_newest_features: self
+                .gossip
+                .as_ref()
+                .is_some_and(|gossip| !gossip.expects_level(crate::host::clock::instant(), FeatureLevel::HISTORY)),
             disk_findings: self.review_lineage(),
             replicas,
             lost_seeds: self.lost_seeds(&nodes),

@@ -24,7 +24,7 @@ impl NodeService {
             && replica.level < FeatureLevel::HISTORY
             && self.serving.leads(self.node(), replica.group)
         {
-            return waiter.answer(ReplyBody::Cut { outcome: Box::new(CutOutcome::Unsupported) });
+            return waiter.answer(self.below_level(|| ReplyBody::Cut { outcome: Box::new(CutOutcome::Unsupported) }));
         }
         self.inbox.push(Event::Propose { group: replica.group, command: command.to_bytes(), waiter });
     }

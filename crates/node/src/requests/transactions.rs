@@ -74,7 +74,10 @@ impl NodeService {
             && command.claims_or_has_ranges()
             && self.serving.leads(self.node(), replica.group)
         {
-            return waiter.answer(self.txn_reply(&replica, TxnOutcome::Unsupported));
+            let unsupported = || self.txn_reply(&replica, TxnOutcome::Unsupported);
+            // A claim need not wait for the level, because its coordinator falls back to a `Prepare`.
+            let has_ranges = command.part().is_some_and(Part::has_ranges);
+            return waiter.answer(if has_ranges { self.below_level(unsupported) } else { unsupported() });
         }
         let bytes = with_creator(&command, &mut waiter).map_or(bytes, |creation| creation.to_bytes());
         if matches!(command, TxnCommand::Session { .. }) {

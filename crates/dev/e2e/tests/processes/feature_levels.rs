@@ -1,10 +1,37 @@
-//! An operator holds the feature level.
+//! A new cluster raises its feature level, unless an operator holds it.
 
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries};
-use scatter_e2e::http;
+use scatter_e2e::http::{self, Reply, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::{programs, wait};
 use std::process::Command;
+
+/// The first request to a new cluster must outlast the rise of the level even on a slow machine.
+const LONG_TIMEOUT: [(&str, &str); 1] = [("api.default_timeout_ms", "20000")];
+
+/// Sends a request that needs the newest feature level.
+fn take_paged_snapshot(cluster: &Cluster) -> Reply {
+    Request::new("POST", "/v1/cuts?prefix=a/&hold=2s").call(cluster.nodes[0].http).expect("a reply")
+}
+
+#[test]
+fn a_new_cluster_serves_the_newest_requests_as_soon_as_it_is_ready() {
+    let mut cluster = Cluster::prepare(3, &LONG_TIMEOUT);
+    cluster.start_nodes();
+    cluster.wait_ready();
+    let reply = take_paged_snapshot(&cluster);
+    assert_eq!(reply.status, 201, "{}", reply.text());
+}
+
+#[test]
+fn a_new_cluster_with_a_held_level_refuses_the_newest_requests() {
+    let mut cluster = Cluster::prepare(3, &LONG_TIMEOUT);
+    cluster.nodes[2].set("cluster.max_feature_level", "9");
+    cluster.start_nodes();
+    cluster.wait_ready();
+    let problem = take_paged_snapshot(&cluster).text();
+    assert!(problem.contains("upgrade-incomplete"), "{problem}");
+}
 
 #[test]
 fn a_level_below_the_floor_is_rejected_with_the_remedy() {
