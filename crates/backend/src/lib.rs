@@ -202,8 +202,9 @@ impl Backend for ClientBackend {
     }
 
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {
+        let client = self.client.clone().with_flow(request.flow());
         let WatchRequest { spec, start } = request.into_inner();
-        Box::pin(self.client.watch(spec, start).map_err(watch_failure))
+        Box::pin(client.watch(spec, start).map_err(watch_failure))
     }
 
     async fn session(&self, request: Authorized<SessionRequest>) -> Result<SessionReply, Failure> {

@@ -26,7 +26,8 @@ impl Client {
     /// memory. An outage shows as the absence of [`EventKind::Progress`], which otherwise arrives every 10 seconds.
     pub fn watch(&self, spec: WatchSpec, start: Start) -> Watch {
         let shared = Arc::clone(&self.shared);
-        let hold = || Box::new(Holdback::new(spec.clone(), &start, MAX_HELD_BYTES, Arc::clone(&shared.watches.held)));
+        let budget = &self.shared.watches.held;
+        let hold = || Box::new(Holdback::new(spec.clone(), &start, MAX_HELD_BYTES, Arc::clone(budget), self.flow));
         let holdback = spec.is_whole().then(hold);
         let reader = Box::new(Reader { shared, spec, is_live: false, source: Source::New(start), holdback });
         Watch(try_unfold(reader, |mut reader| async move { Ok(Some((reader.next().await?, reader))) }).boxed())

@@ -74,6 +74,7 @@ pub struct Holdback {
     spec: WatchSpec,
     max_bytes: usize,
     budget: Arc<HeldBudget>,
+    flow: u32,
     phase: Phase,
     need: Need,
     held: VecDeque<Held>,
@@ -92,14 +93,15 @@ pub struct Holdback {
 }
 
 impl Holdback {
-    /// Creates the holdback of a watch that begins at `start`. Beyond `max_bytes` or `budget`, it lets all held
-    /// changes pass.
+    /// Creates the holdback of a watch that begins at `start`. Beyond `max_bytes` or the share of `flow` in `budget`,
+    /// it lets all held changes pass.
     #[must_use]
-    pub fn new(spec: WatchSpec, start: &Start, max_bytes: usize, budget: Arc<HeldBudget>) -> Self {
+    pub fn new(spec: WatchSpec, start: &Start, max_bytes: usize, budget: Arc<HeldBudget>, flow: u32) -> Self {
         Self {
             spec,
             max_bytes,
             budget,
+            flow,
             phase: Phase::CatchingUp,
             need: Need::Round(Arc::default()),
             held: VecDeque::new(),
@@ -134,7 +136,7 @@ impl Holdback {
     pub fn push(&mut self, event: Arc<Event>) {
         match (event.kind, self.phase) {
             (EventKind::Reset, _) => {
-                let empty = Self::new(self.spec.clone(), &Start::State, self.max_bytes, self.budget.clone());
+                let empty = Self::new(self.spec.clone(), &Start::State, self.max_bytes, self.budget.clone(), self.flow);
                 *self = Self { ready: std::mem::take(&mut self.ready), ..empty };
                 self.ready.push_back(event);
             }
@@ -156,7 +158,7 @@ impl Holdback {
         // A round brings events from all groups, each with a cursor of all groups. Only the budget counts those.
         let bytes = event.weight() - event.cursor.weight();
         let own_bytes = size_of::<Held>() + size_of_val(&waiting[..]);
-        let charge = self.budget.charge(&event, bytes + event.cursor.unshared_weight(), own_bytes);
+        let charge = self.budget.charge(self.flow, &event, bytes + event.cursor.unshared_weight(), own_bytes);
         self.bytes += bytes;
         let overflows = self.bytes > self.max_bytes || charge.is_none();
         let has_nothing_to_await = self.held.is_empty() && event.changes.is_empty();

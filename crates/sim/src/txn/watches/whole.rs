@@ -29,7 +29,8 @@ impl WholeReader {
     /// Opens a connection, unless the reader only moves to another watcher.
     pub(super) fn connect(&mut self, start: &Start, now: Time) {
         if self.holdback.is_none() {
-            self.holdback = Some(Holdback::new(self.mirror.spec.clone(), start, self.max_held_bytes, Arc::default()));
+            self.holdback =
+                Some(Holdback::new(self.mirror.spec.clone(), start, self.max_held_bytes, Arc::default(), 0));
             (self.is_live, self.connected_at, self.mirror.may_repeat) = (false, now, true);
         }
     }

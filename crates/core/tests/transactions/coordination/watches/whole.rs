@@ -31,7 +31,7 @@ struct Whole {
 
 impl Whole {
     fn new(ring: &mut Ring, start: Start, max_bytes: usize) -> Self {
-        let holdback = Holdback::new(spec(), &start, max_bytes, Arc::default());
+        let holdback = Holdback::new(spec(), &start, max_bytes, Arc::default(), 0);
         Self { holdback, reader: Reader::of(ring, spec(), start) }
     }
 
@@ -252,8 +252,8 @@ fn parts_of_changes_that_overtake_others_resume_with_a_reset() {
 }
 
 /// Returns a holdback that holds all further changes, because no round ends.
-fn settling(budget: &Arc<HeldBudget>) -> Holdback {
-    let mut holdback = Holdback::new(spec(), &Start::State, MAX_HELD_BYTES, budget.clone());
+fn settling(budget: &Arc<HeldBudget>, flow: u32) -> Holdback {
+    let mut holdback = Holdback::new(spec(), &Start::State, MAX_HELD_BYTES, budget.clone(), flow);
     holdback.push(Arc::new(Event::new(EventKind::Live, Vec::new(), Arc::default())));
     holdback
 }
@@ -265,14 +265,17 @@ fn deletes(count: usize, cursor: Cursor) -> Arc<Event> {
     Arc::new(Event::new(EventKind::Changes, vec![change; count], Arc::new(cursor)))
 }
 
+/// Returns a reader of `flow` that holds `event`, or `None` if the reader has overflowed.
+fn holding(budget: &Arc<HeldBudget>, flow: u32, event: Arc<Event>) -> Option<Holdback> {
+    let mut holdback = settling(budget, flow);
+    holdback.push(event);
+    holdback.pop().is_none().then_some(holdback)
+}
+
 #[test]
 fn readers_share_a_budget_that_counts_each_event_once() {
-    let (budget, event) = (Arc::new(HeldBudget::new(60_000)), || deletes(10, Cursor::default()));
-    let hold = |event: Arc<Event>| {
-        let mut holdback = settling(&budget);
-        holdback.push(event);
-        holdback.pop().is_none().then_some(holdback)
-    };
+    let (budget, event) = (Arc::new(HeldBudget::new(120_000)), || deletes(10, Cursor::default()));
+    let hold = |event| holding(&budget, 0, event);
     let shared = event();
     let mut readers = Vec::from_iter((0..10).map(|_| hold(shared.clone()).unwrap()));
     readers.truncate(1);
@@ -284,10 +287,31 @@ fn readers_share_a_budget_that_counts_each_event_once() {
 }
 
 #[test]
+fn one_user_cannot_make_the_readers_of_another_overflow() {
+    let (budget, event) = (Arc::new(HeldBudget::new(1_000_000)), || deletes(10, Cursor::default()));
+    let fill = |flow| Vec::from_iter(std::iter::from_fn(|| holding(&budget, flow, event())));
+    let alone = fill(2).len();
+    let greedy = fill(1);
+    assert_eq!(greedy.len(), alone);
+    assert!(fill(2).len() >= alone / 2);
+}
+
+#[test]
+fn event_of_many_users_counts_once_and_returns_its_memory() {
+    let (budget, event) = (Arc::new(HeldBudget::new(120_000)), || deletes(10, Cursor::default()));
+    for _ in 0..3 {
+        let shared = event();
+        let mut readers = Vec::from_iter((0..10).map(|flow| holding(&budget, flow, shared.clone()).unwrap()));
+        drop(readers.remove(0));
+        assert!(holding(&budget, 0, event()).is_none());
+    }
+}
+
+#[test]
 fn cursors_of_many_groups_do_not_overflow() {
     let start = |index: u64| Key::new(format!("p/{index:01000}")).unwrap().position();
     let pieces = (0..128).map(|index| ((start(index), Some(start(index + 1))), Cursor::uniform(Version(index))));
-    let (cursor, mut holdback) = (Cursor::concatenated(&Vec::from_iter(pieces)), settling(&Arc::default()));
+    let (cursor, mut holdback) = (Cursor::concatenated(&Vec::from_iter(pieces)), settling(&Arc::default(), 0));
     (0..8 * 128).for_each(|_| holdback.push(deletes(1, cursor.clone())));
     assert!(holdback.pop().is_none());
 }
@@ -310,7 +334,7 @@ fn rounds_leave_one_poll_per_group_and_do_not_postpone_progress() {
 fn reader_that_joins_an_idle_feed_gets_its_last_round() {
     let mut ring = Ring::new(&[]);
     let mut shared = Whole::live(&mut ring, MAX_HELD_BYTES).reader;
-    let (mut feed, mut holdback) = (SharedFeed::new(Arc::default()), settling(&Arc::default()));
+    let (mut feed, mut holdback) = (SharedFeed::new(Arc::default()), settling(&Arc::default(), 0));
     commit(&mut ring, each(&[1], put("a")));
     assert_eq!(shared.read(&mut ring), ["a", "whole"]);
     // The reader's own watcher has delivered the same change, but has not finished a round.
