@@ -10,15 +10,15 @@
 
 mod reservations;
 
-use crate::applier::{Applier, ApplyOutput};
+use crate::applier::{AppliedEntry, Applier, ApplyOutput};
 use crate::codec::Decode;
-use crate::command::Command;
+use crate::command::{Command, CommandOutcome, Outcome};
 use crate::group::txn::TxnTable;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::Store;
 use crate::time::Instant;
-use crate::txn::{MAX_LOCK_WAIT, TxnCommand, TxnId};
+use crate::txn::{MAX_LOCK_WAIT, TxnCommand, TxnId, TxnOutcome};
 use crate::types::GroupId;
 use bytes::Bytes;
 use reservations::{Reservations, Sweep, Ticket};
@@ -37,7 +37,7 @@ const KEY_OVERHEAD_BYTES: usize = 192;
 /// The maximum number of keys between two calls of [`LockQueues::take_contended`].
 const MAX_CONTENDED: usize = 256;
 
-/// How long a proposed `Prepare` keeps its reservations if its intents do not appear.
+/// How long a proposed `Prepare` keeps its reservations if the proposal is lost.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The end of a request's wait.
@@ -207,6 +207,7 @@ impl<W> LockQueues<W> {
         }
         // An intent that has moved to another group is gone from the table, but is not resolved.
         output.moved.iter().for_each(|group| self.on_deposed(*group));
+        output.entries.iter().for_each(|applied| self.remove_refused(applied));
         output.groups().for_each(|group| self.recheck(applier, group, now));
     }
 
@@ -366,6 +367,30 @@ impl<W> LockQueues<W> {
         self.remove(group, ticket, Wake::Rejected);
         Some(ticket)
     }
+
+    /// Removes the reservations of the `Prepare`s that an entry has refused. They would delay their own next attempts.
+    fn remove_refused(&mut self, applied: &AppliedEntry) {
+        if !self.queues.contains_key(&applied.group) || !applied.outcomes.iter().any(is_refusal) {
+            return;
+        }
+        let commands = Vec::<Bytes>::from_all(applied.entry.body.clone()).unwrap_or_default();
+        for (command, _) in commands.iter().zip(&applied.outcomes).filter(|(_, outcome)| is_refusal(outcome)) {
+            if let Some(ticket) = self.queues.get(&applied.group).and_then(|queue| queue.proposed(command)) {
+                self.remove(applied.group, ticket, Wake::Rejected);
+            }
+        }
+    }
+}
+
+/// Returns true if a `Prepare` with this outcome has taken no locks, and does not return to the queue.
+const fn is_refusal(outcome: &CommandOutcome) -> bool {
+    use TxnOutcome::{Anchored, Cut, Divide, Full};
+    matches!(
+        outcome,
+        CommandOutcome::Txn(Divide { .. } | Cut { .. } | Anchored { .. } | Full)
+            | CommandOutcome::Write(Outcome::NotOwner | Outcome::Malformed)
+            | CommandOutcome::IdempotencyFull
+    )
 }
 
 impl Request {

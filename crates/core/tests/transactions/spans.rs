@@ -242,6 +242,22 @@ fn scans_that_write_take_turns() {
 }
 
 #[test]
+fn prepare_with_a_stale_route_leaves_no_reservations() {
+    // The outcomes are `Divide`, `Cut` and `NotOwner`.
+    for (stale, written) in [(if_folder(EMPTY, &["c"]), "c"), (put_files(&["c", "x"]), "c"), (put_files(&["x"]), "x")] {
+        let mut ring = split_at(&["m"]);
+        let group = ring.owner(&file("c")).unwrap();
+        for (client, transaction) in [(1, stale), (2, put_files(&[written]))] {
+            let command = prepare(client, transaction).to_bytes();
+            ring.queues.admit(&ring.applier, group, command, client, TIMEOUT, ring.now);
+        }
+        assert_eq!(propose(&mut ring), [1]);
+        assert_eq!(propose(&mut ring), [2]);
+        assert_empty(&ring);
+    }
+}
+
+#[test]
 fn later_span_does_not_pass_a_waiting_writer() {
     let mut ring = Ring::new(&[]);
     ring.send(&scan(1));
