@@ -229,6 +229,23 @@ fn decision_reaches_the_rest_of_a_lock_that_was_divided_after_its_scan() {
 }
 
 #[test]
+fn split_before_the_scan_leaves_no_lock_to_time_out() {
+    let mut ring = Ring::new(&[]);
+    let coordinator = ring.begin(if_folder(EMPTY, &["c", "x"]));
+    let ending = ring.drive(coordinator, |ring, call| {
+        let delivery = ring.deliver(call);
+        assert_ne!(delivery.outcome, Some(TxnOutcome::Blocked));
+        if matches!(delivery.outcome, Some(TxnOutcome::Prepared { .. })) && ring.groups().len() == 1 {
+            ring.split(&file("m"));
+        }
+        delivery
+    });
+    assert_eq!(ending.unwrap().failed, None);
+    ring.resolve();
+    assert_eq!((ring.records().0, is_locked(&mut ring, file("y"))), (0, false));
+}
+
+#[test]
 fn scans_that_write_take_turns() {
     let mut ring = Ring::new(&[]);
     ring.send(&scan(9));

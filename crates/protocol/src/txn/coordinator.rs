@@ -381,7 +381,7 @@ impl Coordinator {
                 self.count_vote(at, *vote);
             }
             (Phase::Prepare, TxnOutcome::RangesTooLarge) => return Err(TxnFailure::RangesTooLarge),
-            (Phase::Prepare, TxnOutcome::Divide { at: boundary }) => self.replan(Replan::Divide(boundary)),
+            (Phase::Prepare, TxnOutcome::Divide { at: boundary }) => self.on_divide(at, boundary),
             (Phase::Prepare, TxnOutcome::Anchored { anchor }) => self.replan(Replan::Anchor(anchor)),
             (Phase::Read | Phase::Validate, TxnOutcome::Blocked) => self.restart_in_order(),
             (Phase::Prepare, TxnOutcome::Blocked) if !self.is_ordered || self.must_restart => {
@@ -618,11 +618,23 @@ impl Coordinator {
     fn release(&mut self) {
         for at in 0..self.parts() {
             if std::mem::take(&mut self.participants[at].may_be_locked) {
-                let keys = self.step_keys(at).cloned().collect();
-                let release = TxnCommand::Resolve { id: self.id, decision: None, keys };
-                self.calls.push(Call::command(None, &release, Duration::ZERO));
+                self.release_keys(self.step_keys(at).cloned().collect());
             }
         }
+    }
+
+    fn release_keys(&mut self, keys: Vec<Key>) {
+        let release = TxnCommand::Resolve { id: self.id, decision: None, keys };
+        self.calls.push(Call::command(None, &release, Duration::ZERO));
+    }
+
+    /// Ends an attempt whose part reaches across `boundary`. If that boundary is newer than the `Prepare`, the locks
+    /// from there on have moved to a group that the part's own release does not reach.
+    fn on_divide(&mut self, at: usize, boundary: Key) {
+        let mut keys = vec![boundary.clone()];
+        keys.extend(self.step_keys(at).filter(|key| key.ring_cmp(&boundary).is_gt()).cloned());
+        self.release_keys(keys);
+        self.replan(Replan::Divide(boundary));
     }
 
     /// Cuts a part in two after `steps` steps. Only the part of a `Commit` may become empty.
