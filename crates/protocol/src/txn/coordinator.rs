@@ -23,16 +23,16 @@ mod binding;
 mod parts;
 
 use super::{
-    Action, Branch, Call, Commit, Contention, Contents, INTENT_TIMEOUT, InvalidTransaction, MAX_INTENT_TIMEOUT,
-    MAX_LOCK_WAIT, MAX_STEPS, OpError, OpResult, Part, Prepare, ReadPart, ReadPurpose, StepKind, Transaction,
-    TxnCommand, TxnId, TxnOutcome, TxnRequest, Verdict, Vote,
+    Action, Branch, Call, Commit, Contention, Contents, Delivery, INTENT_TIMEOUT, InvalidTransaction,
+    MAX_INTENT_TIMEOUT, MAX_LOCK_WAIT, MAX_STEPS, OpResult, Part, Prepare, ReadPart, ReadPurpose, Routes, StepKind,
+    Transaction, TxnCommand, TxnFailure, TxnId, TxnOutcome, TxnRequest, TxnResult, Verdict, Vote,
 };
 use crate::command::Idempotency;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
-use crate::session::{Binding, SessionLimit};
+use crate::session::Binding;
 use crate::time::Instant;
-use crate::types::{GroupId, Version};
+use crate::types::Version;
 use binding::Binder;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -48,78 +48,6 @@ const EMPTY_PART_TOKENS: usize = 1 << 15;
 
 /// The delay before a request is repeated after its wait for a lock has ended, or after a group was full.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
-
-/// How long after its last reply a group is assumed to be available. After that, a client probes the group before it
-/// locks keys in other groups.
-pub const RESPONSIVE_FOR: Duration = Duration::from_secs(1);
-
-/// The client's routing cache. Wrong answers cost time, but do not affect the result of a transaction.
-pub trait Routes {
-    /// Returns the group that probably owns `key`.
-    fn owner(&self, key: &Key) -> Option<GroupId>;
-    /// Returns true if the owner of `key` has returned an outcome other than `Unsupported` within [`RESPONSIVE_FOR`].
-    fn is_responsive(&self, key: &Key) -> bool;
-    /// Returns how long intents must last, given the distance of the owner of `key`.
-    fn intent_timeout(&self, _key: &Key) -> Duration {
-        INTENT_TIMEOUT
-    }
-    /// Returns the key at which the range of the owner of `key` probably ends, if it ends at a key.
-    fn owner_end(&self, _key: &Key) -> Option<Key> {
-        None
-    }
-    /// Returns the client's contended keys. Without them, the anchor moves only to follow an earlier request.
-    fn contention(&self) -> Option<Arc<Contention>> {
-        None
-    }
-}
-
-/// The result of a [`Call`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Delivery {
-    /// The outcome, or `None` if the I/O layer gave up.
-    pub outcome: Option<TxnOutcome>,
-    /// True if the request may have had an unreported effect: one of its sends got neither this outcome nor a definite
-    /// rejection.
-    pub in_doubt: bool,
-}
-
-/// The result of a transaction that ran one of its branches.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TxnResult {
-    /// The index of the first false condition, or `None` if [`Branch::Then`] ran.
-    pub failed: Option<u16>,
-    /// The version of all writes, or `None` if the branch has no writing operation.
-    pub version: Option<Version>,
-    /// One result for each operation of the branch.
-    pub results: Vec<OpResult>,
-    /// True if this is the result of an earlier transaction with the same idempotency key.
-    pub replayed: bool,
-}
-
-/// The reason why a transaction has no result. Nothing was or will be written, except after [`TxnFailure::Unknown`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TxnFailure {
-    /// An operation of the chosen branch cannot run.
-    Operation(Branch, OpError),
-    /// The idempotency key was used for a different transaction.
-    IdempotencyMismatch,
-    /// Other transactions kept a key locked for most of the timeout.
-    Conflict,
-    /// A group stayed at its limit on intents or commit records.
-    Full,
-    /// The session of a bound put has ended, has never existed, or belongs to another user.
-    SessionNotFound,
-    /// Binding the keys would exceed a limit.
-    SessionLimit(SessionLimit),
-    /// A range covers too many groups, or the ranges hold too many bytes.
-    RangesTooLarge,
-    /// A group does not support a feature of the transaction yet.
-    Unsupported,
-    /// The I/O layer gave up on the last reported call, or the reply made no sense.
-    Undelivered,
-    /// The transaction may have been applied, or may be applied later. It is atomic in either case.
-    Unknown,
-}
 
 type Ending = Result<TxnResult, TxnFailure>;
 

@@ -28,18 +28,22 @@ mod coordinator;
 mod messages;
 mod part;
 mod release;
+mod results;
+mod routes;
 mod span;
 mod transaction;
 mod vote;
 
 pub use contention::Contention;
-pub use coordinator::{Coordinator, Delivery, RESPONSIVE_FOR, Routes, TxnFailure, TxnResult};
+pub use coordinator::Coordinator;
 pub use messages::{
     Call, Commit, Decision, INTENT_TIMEOUT, MAX_INTENT_TIMEOUT, MAX_LOCK_WAIT, Prepare, ReadPart, ReadPurpose,
     TxnCommand, TxnId, TxnOutcome, TxnRequest, Verdict,
 };
 pub use part::{KeySteps, Part, Step, StepKind};
 pub use release::MAX_RELEASE_BYTES;
+pub use results::{Delivery, TxnFailure, TxnResult};
+pub use routes::{RESPONSIVE_FOR, Routes};
 pub use span::{Contents, MAX_RANGE_BYTES, MAX_RANGE_GROUPS, MAX_RANGE_KEYS, MAX_RANGES, Seen, Span};
 pub use transaction::{
     Action, Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction,
