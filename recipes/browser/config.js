@@ -4,9 +4,8 @@ const config = new Map();
 /** @param {string} cursor The ID of the last event, or "" to start with the current state. */
 function connect(cursor) {
   const start = cursor ? `cursor=${encodeURIComponent(cursor)}` : "from=state";
-  const source = new EventSource(`/v1/watch?prefix=config/&${start}`);
-  let isLive = false;
-  for (const kind of ["reset", "changes", "live", "progress"]) {
+  const source = new EventSource(`/v1/watch?prefix=config/&whole&${start}`);
+  for (const kind of ["reset", "changes", "live", "whole", "progress"]) {
     source.addEventListener(kind, (event) => {
       cursor = event.lastEventId;
       if (kind === "reset") config.clear();
@@ -14,8 +13,7 @@ function connect(cursor) {
         if (change.deleted) config.delete(change.key);
         else config.set(change.key, change.value);
       }
-      if (kind === "reset" || kind === "live") isLive = kind === "live";
-      if (isLive) document.body.textContent = JSON.stringify(Object.fromEntries(config));
+      if (kind === "live" || kind === "whole") document.body.textContent = JSON.stringify(Object.fromEntries(config));
     });
   }
   source.onerror = () => {
