@@ -4,6 +4,8 @@ import math
 import time
 from itertools import repeat
 
+import pytest
+
 from bench import Bench
 from driver import Json
 from faults import forward
@@ -115,10 +117,13 @@ def test_adds_conflict_only_if_read(bench: Bench) -> None:
         assert bench.count() == total
 
 
-def test_losers_take_turns(bench: Bench) -> None:
+@pytest.mark.parametrize("read", ["get", "scan"])
+def test_losers_take_turns(bench: Bench, read: str) -> None:
     driver, gate, count = bench.connect(), bench.proxy.gate(), 16
+    bench.store.put(bench.counter, "0")
+    command = script(get(bench.counter) if read == "get" else scan(prefix=bench.prefix), add(bench.counter, 1))
     bench.proxy.inject("write", repeat(gate.hold_request, count))
-    calls = [driver.start("transact", ops=[add(bench.counter, 1)]) for _ in range(count)]
+    calls = [driver.start(**command) for _ in range(count)]
     until(lambda: len(bench.proxy.seen("write")) >= count, "the first commit of each call")
     began = time.monotonic()
     gate.open()

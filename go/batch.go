@@ -61,7 +61,7 @@ func (c *Client) run(ctx context.Context, b batch) (batchReply, error) {
 	case result.Failed < len(b.fences):
 		return batchReply{}, b.fences[result.Failed].noteFalseFence(c)
 	case index < 0:
-		return batchReply{}, conflictError{b.unchanged[result.Failed-len(b.fences)].key}
+		return batchReply{}, conflictError{b.unchanged[result.Failed-len(b.fences)].read}
 	default:
 		return batchReply{}, &ConditionError{index, b.when[index].key}
 	}

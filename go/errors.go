@@ -57,8 +57,8 @@ func (e *ConditionError) Error() string {
 // Unwrap returns [ErrConditionFailed].
 func (e *ConditionError) Unwrap() error { return ErrConditionFailed }
 
-// A conflictError names the key that a transaction has lost on. The key is empty for a range.
-type conflictError struct{ key string }
+// A conflictError has the keys of the read that a transaction has lost on: one key, or the stored keys of a page.
+type conflictError struct{ keys []string }
 
 func (conflictError) Error() string { return ErrConflict.Error() }
 

@@ -15,10 +15,12 @@ func encode(data []byte) string { return base64.StdEncoding.EncodeToString(data)
 type Condition struct {
 	key  string
 	step step
+	// read has the keys that a transaction's read returned, if this condition validates that read.
+	read []string
 }
 
 func newCondition(key, test string, argument any) Condition {
-	return Condition{key, step{"key_base64": encode([]byte(key)), test: argument}}
+	return Condition{key: key, step: step{"key_base64": encode([]byte(key)), test: argument}}
 }
 
 // IfExists holds if the key exists.
@@ -54,7 +56,7 @@ func IfEmpty(keys Range) Condition {
 			test[name+"_base64"] = encode([]byte(bound))
 		}
 	}
-	return Condition{cmp.Or(keys.Prefix, keys.Start), test}
+	return Condition{key: cmp.Or(keys.Prefix, keys.Start), step: test}
 }
 
 // IfUnchanged holds if the span that a page covered still has exactly the same keys and versions. The token is

@@ -41,14 +41,25 @@ func (c *Client) Transact(ctx context.Context, function func(tx *Tx) error, when
 		}
 		timeLeft := c.timeout - started.elapsed()
 		if timeLeft > 0 {
+			key := tx.lostKey(conflict.keys)
 			// Without a turn, shorter functions could stop every run before it reaches its write.
-			isStarving := runs > 1 && tx.hasLostInRead && conflict.key != ""
-			held = c.awaitRerun(ctx, held, conflict.key, isStarving || tx.keys[conflict.key].write != nil, timeLeft)
+			isStarving := runs > 1 && tx.hasLostInRead && key != ""
+			held = c.awaitRerun(ctx, held, key, isStarving || tx.keys[key].write != nil, timeLeft)
 		}
 		if started.elapsed() >= c.timeout && ctx.Err() == nil {
 			return fmt.Errorf("%w during all %d runs", ErrConflict, runs)
 		}
 	}
+}
+
+// lostKey returns the first key of an outdated read that the run has written, or else its only key, or "".
+func (tx *Tx) lostKey(keys []string) string {
+	for _, key := range keys {
+		if tx.keys[key].write != nil || len(keys) == 1 {
+			return key
+		}
+	}
+	return ""
 }
 
 // awaitRerun waits after a run has lost on a key, and returns the turn of the next run, or nil.
@@ -74,16 +85,15 @@ func (tx *Tx) finish(ctx context.Context, result error, mayYield bool) (*conflic
 	defer tx.mu.Unlock()
 	err := tx.err
 	tx.err, tx.hasLostInRead = errTxEnded, errors.Is(err, ErrConflict)
-	if refusalKind(err) == addFailed {
-		// Like an error of the function, this one depends on the values that were read.
+	if !tx.hasLostInRead {
+		// A failed read or write counts as an error of the function, even if the function has ignored it.
 		result, err = cmp.Or(result, err), nil
 	}
 	switch {
 	case err != nil:
 	case result == nil:
 		err = tx.commit(ctx, mayYield)
-	case !tx.isConsistent && !errors.Is(result, ErrUnknownOutcome):
-		// Values from different moments can cause an error that no real state would cause.
+	case !tx.isConsistent && mayStemFromReads(result):
 		if err = tx.checkAll(ctx); err != nil {
 			result = nil
 		}
@@ -94,6 +104,11 @@ func (tx *Tx) finish(ctx context.Context, result error, mayYield bool) (*conflic
 	return nil, cmp.Or(result, err)
 }
 
+// Values from different moments can cause an error that no real state would cause, but not an outage.
+func mayStemFromReads(err error) bool {
+	return !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrUnknownOutcome)
+}
+
 func (tx *Tx) commit(ctx context.Context, mayYield bool) error {
 	b := batch{fences: fencesOf(ctx), unchanged: slices.Concat(tx.versions, tx.pages), when: tx.when}
 	for _, key := range slices.Sorted(maps.Keys(tx.keys)) {
@@ -101,8 +116,9 @@ func (tx *Tx) commit(ctx context.Context, mayYield bool) error {
 		if k.write == nil {
 			continue
 		}
-		if mayYield && k.isRead && tx.client.turns.holder(key) != nil {
-			return conflictError{key}
+		hasRead := func(c Condition) bool { return slices.Contains(c.read, key) }
+		if mayYield && tx.client.turns.holder(key) != nil && slices.ContainsFunc(b.unchanged, hasRead) {
+			return conflictError{[]string{key}}
 		}
 		b.ops = append(b.ops, k.op(key))
 	}

@@ -78,6 +78,37 @@ func TestAnErrorFromMixedMomentsCausesAnotherRun(t *testing.T) {
 	})
 }
 
+func TestARefusedReadCountsOnlyIfTheEarlierReadsAreCurrent(t *testing.T) {
+	withFake(t, func(f *fake) {
+		f.on(scanRoute, pageOf("d/a=", "", "t"))
+		f.on(txnRoute, succeed("null"), refuse(403, "forbidden"), falseCondition(0),
+			succeed("null"), refuse(403, "forbidden"), succeed(""))
+		runs := 0
+		err := f.client.Transact(f.Context(), func(tx *Tx) error {
+			runs++
+			_, _ = tx.Get(f.Context(), "a")
+			f.scanIn(tx, ScanQuery{Prefix: "d/"})
+			_, err := tx.Get(f.Context(), "secret")
+			return err
+		})
+		f.equal([]any{refusalKind(err), runs}, "[forbidden 2]")
+	})
+}
+
+func TestAnOutageIsNotValidated(t *testing.T) {
+	for _, outage := range []error{ErrUnavailable, ErrUnknownOutcome} {
+		withFake(t, func(f *fake) {
+			f.on(scanRoute, pageOf("", "more", "t1"), pageOf("", "", "t2"))
+			f.on(txnRoute, succeed(""))
+			f.is(f.client.Transact(f.Context(), func(tx *Tx) error {
+				f.scanIn(tx, ScanQuery{Prefix: "d/"})
+				return outage
+			}), outage)
+			f.equal(len(f.seen(txnRoute)), 0)
+		})
+	}
+}
+
 func TestATransactionReadsALargeValue(t *testing.T) {
 	withFake(t, func(f *fake) {
 		f.on(txnRoute, refuse(413, "too-large"), succeed(""), succeed("{}"))

@@ -132,3 +132,26 @@ func TestThePauseAfterAConflictDoesNotGrow(t *testing.T) {
 		f.equal(f.elapsed() >= losses*minBackoff/2 && f.elapsed() <= losses*minBackoff, true)
 	})
 }
+
+func TestARunThatLosesOnAScannedKeyTakesItsTurn(t *testing.T) {
+	for _, isKeysOnly := range []bool{false, true} {
+		withFake(t, func(f *fake) {
+			var hasTurn []bool
+			claim := func(tx *Tx) error {
+				hasTurn = append(hasTurn, f.client.turns.holder("q/b") != nil)
+				f.scanIn(tx, ScanQuery{Prefix: "q/", KeysOnly: isKeysOnly})
+				tx.Delete("q/b")
+				return nil
+			}
+			f.on(scanRoute, pageOf("q/a= q/b=", "", "t"))
+			f.on(txnRoute, falseCondition(0), succeed("{}"))
+			f.must(f.client.Transact(f.Context(), claim))
+			f.equal(hasTurn, "[false true]")
+
+			// A newcomer waits for the holder's turn, although its commit would succeed.
+			f.client.turns.wait(f.Context(), "q/b", time.Hour)
+			f.must(f.client.Transact(f.Context(), claim))
+			f.equal([]any{f.elapsed(), len(f.seen(txnRoute))}, []any{maxTurn, 3})
+		})
+	}
+}

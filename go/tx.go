@@ -56,8 +56,6 @@ type txKey struct {
 	// ttlError is set if the value is too large for the read that reports a TTL.
 	ttlError error
 
-	// isRead is true if the run depends on the stored key.
-	isRead bool
 	// isBlind is true if the run has only added to the key, so that the fields above are unknown.
 	isBlind bool
 
@@ -240,7 +238,7 @@ func (tx *Tx) accept(op Op) {
 
 func (tx *Tx) write(key string, value []byte, op Op) {
 	tx.accept(op)
-	k := txKey{value: value, write: &op, isRead: tx.keys[key].isRead}
+	k := txKey{value: value, write: &op}
 	k.startTTL(tx.client.startStopwatch())
 	tx.keys[key] = k
 }
@@ -296,7 +294,7 @@ func (tx *Tx) read(ctx context.Context, keys []string) error {
 	for i, row := range rows {
 		tx.record(missing[i], row.found(), nil)
 	}
-	tx.isConsistent = mustCheck && len(tx.pages) == 0
+	tx.isConsistent = err == nil && mustCheck && len(tx.pages) == 0
 	tx.fail(err)
 	return tx.err
 }
@@ -323,13 +321,14 @@ func (tx *Tx) record(key string, found *Entry, ttlError error) {
 	if found != nil {
 		unchanged = IfVersion(key, found.Version)
 	}
+	unchanged.read = []string{key}
 	tx.versions = append(tx.versions, unchanged)
 	tx.learn(key, found, ttlError)
 }
 
 // learn notes the stored state of a key that was unknown, and applies its pending add.
 func (tx *Tx) learn(key string, found *Entry, ttlError error) {
-	k := txKey{seen: tx.client.startStopwatch(), ttlError: ttlError, isRead: true, write: tx.keys[key].write}
+	k := txKey{seen: tx.client.startStopwatch(), ttlError: ttlError, write: tx.keys[key].write}
 	if found != nil {
 		k.value, k.ttl, k.hasTTL = append([]byte{}, found.Value...), found.TTL, found.HasTTL
 	}

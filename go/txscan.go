@@ -100,11 +100,15 @@ func (tx *Tx) fetch(ctx context.Context, query PageQuery) (Page, error) {
 		return Page{}, err
 	}
 	tx.isConsistent = len(tx.versions)+len(tx.pages) == 0
-	tx.pages = append(tx.pages, IfUnchanged(page.Seen))
-	if tx.scannedKeys += len(page.Entries); tx.scannedKeys > maxScannedKeys || len(tx.pages) > maxScannedPages {
+	if tx.scannedKeys += len(page.Entries); tx.scannedKeys > maxScannedKeys || len(tx.pages) == maxScannedPages {
 		detail := fmt.Sprintf("a transaction may scan at most %d pages and %d keys", maxScannedPages, maxScannedKeys)
 		return Page{}, &RefusedError{Status: http.StatusRequestEntityTooLarge, Kind: "too-large", Detail: detail}
 	}
+	unchanged := IfUnchanged(page.Seen)
+	for _, entry := range page.Entries {
+		unchanged.read = append(unchanged.read, entry.Key)
+	}
+	tx.pages = append(tx.pages, unchanged)
 	if tx.countRead() {
 		err = tx.checkAll(ctx)
 	}

@@ -110,6 +110,8 @@ func TestAnEndlessScanIsStopped(t *testing.T) {
 			return nil
 		})
 		f.equal([]any{refusalKind(err), len(f.seen(scanRoute))}, []any{"too-large", 16 + maxScannedPages + 1})
+		checks := f.seen(txnRoute)
+		f.equal(strings.Count(checks[len(checks)-1].steps(), "unchanged"), maxScannedPages)
 	})
 }
 
