@@ -2,7 +2,7 @@
 
 import { checkOptions, encodeKeys, integer, query, rangeParameters } from "./arguments.js";
 import { fromBase64, toBase64, toBytes } from "./bytes.js";
-import { ConflictError, isRefusal } from "./errors.js";
+import { ConflictError, isRefusal, RefusedError } from "./errors.js";
 import { Overlay } from "./overlay.js";
 import { commit, get, read } from "./requests.js";
 import { withValue } from "./rows.js";
@@ -53,6 +53,9 @@ import { ABSENT, afterWrite, toOperation, toState, withAdd } from "./writes.js";
 
 // Checking all earlier reads with every read would have a quadratic cost.
 const MAX_CHECKED_READS = 8;
+// The server's limits for the range conditions of one transaction.
+const MAX_PAGES = 100;
+const MAX_SCANNED_KEYS = 10_000;
 
 /**
  * @param {string} id
@@ -88,7 +91,8 @@ export class Run {
   /** A read found the conflict, so the run's writes are unknown. */
   #wasStopped = false;
   #reads = 0;
-  #hasScanned = false;
+  #pages = 0;
+  #scannedKeys = 0;
   #isConsistent = true;
   /** @type {Promise<unknown>} */
   #lastRead = Promise.resolve();
@@ -160,7 +164,7 @@ export class Run {
   /** Returns whether the reads show one moment. */
   async validate() {
     // A single page is atomic.
-    if (this.#hasScanned && this.#guards.length === 1) return true;
+    if (this.#pages === 1 && this.#guards.length === 1) return true;
     const { failed } = await read(this.#transport, [], conditionsOf(this.#guards), this.#limits);
     if (failed !== null) this.#broken = this.#guards[failed];
     return failed === null;
@@ -252,6 +256,10 @@ export class Run {
    * @param {boolean} mustCheck
    */
   async #observePage({ entries, seen }, mustCheck) {
+    if (this.#pages === MAX_PAGES || this.#scannedKeys + entries.length > MAX_SCANNED_KEYS) {
+      const detail = `a transaction can scan at most ${MAX_PAGES} pages and ${MAX_SCANNED_KEYS} keys`;
+      throw new RefusedError({ status: 413, kind: "too-large", detail, requestId: null });
+    }
     /** @type {Map<string, State>} */
     const states = new Map();
     for (const { key, value, ttlMs } of entries) {
@@ -260,8 +268,8 @@ export class Run {
       if (value && !this.#observed.has(id)) this.#observed.set(id, state);
     }
     this.#guards.push({ condition: If.unchanged(seen ?? ""), ids: [...states.keys()] });
-    this.#hasScanned = true;
-    // The check also ends the scan of a range that is too large for a commit, because the server refuses it.
+    this.#pages++;
+    this.#scannedKeys += entries.length;
     if (mustCheck && this.#guards.length > 1) await this.#readUnchanged([], this.#guards);
     this.#isConsistent = mustCheck;
     return states;

@@ -1,7 +1,7 @@
 // Optimistic transactions: a function's writes are committed if none of its reads has changed.
 
 import { backoff, now } from "./clock.js";
-import { ConflictError, isRefusal, ScatterError } from "./errors.js";
+import { ConflictError, UnavailableError, UnknownOutcomeError } from "./errors.js";
 import { Run } from "./run.js";
 import { Scope, sleep } from "./signals.js";
 
@@ -36,9 +36,9 @@ export async function transact(transport, work, when, limits) {
         if (contended === undefined && (await run.commit(when))) return result.value;
       } else if (!run.hasConflict && result.status === "rejected") {
         const { reason } = result;
-        // Values from different moments can cause an exception that no real state would cause.
-        const mayBeSpurious = !(reason instanceof ScatterError) || isRefusal(reason, "add-failed");
-        if (!mayBeSpurious || (await run.validate())) throw reason;
+        // Values from different moments can cause an exception that no real state would cause, but not an outage.
+        const isOutage = reason instanceof UnavailableError || reason instanceof UnknownOutcomeError;
+        if (isOutage || (await run.validate())) throw reason;
       }
       contended ??= run.lostKey;
 

@@ -1,12 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ConflictError, If } from "../../src/index.js";
+import { ConditionFailedError, ConflictError, If, UnavailableError, UnknownOutcomeError } from "../../src/index.js";
 import { connect, keysOf, ok, page, refuse, rejected, stepsOf, written } from "./fake.js";
 import { advance, finish } from "./time.js";
 
 /** @param {string} value */
 const found = (value, ttl_ms = /** @type {number | null} */ (null)) =>
   ok({ succeeded: true, results: [{ key: "a", version: 1, value, ttl_ms }] });
+
+const holds = ok({ succeeded: true, results: [] });
 
 test("a conflict runs the function again, until the timeout", async () => {
   /** @param {import("../../src/index.js").Transaction} txn */
@@ -27,10 +29,37 @@ test("a false condition of the caller is not a conflict", async () => {
 });
 
 test("an exception counts only if the reads are still current", async () => {
-  const unchanged = ok({ succeeded: true, results: [] });
-  const { client } = connect([found("outdated"), rejected, found("current"), unchanged]);
+  const { client } = connect([found("outdated"), rejected, found("current"), holds]);
   const work = client.transact(async (txn) => Promise.reject(new Error((await txn.get("a"))?.text)));
   await assert.rejects(finish(work), { message: "current" });
+});
+
+test("a refused read counts only if the earlier reads are still current", async () => {
+  const forbidden = refuse(403, "forbidden");
+  const { client, requests } = connect([found("outdated"), forbidden, rejected, found("current"), forbidden, holds]);
+  const work = client.transact(async (txn) => txn.get((await txn.get("a"))?.text ?? ""));
+  await assert.rejects(finish(work), { kind: "forbidden" });
+  assert.equal(requests.length, 6);
+});
+
+test("every error of the client is validated, except for an outage", async () => {
+  for (const [error, expected] of /** @type {const} */ ([
+    [new ConditionFailedError(0), 4],
+    [new ConflictError(), 4],
+    [new UnavailableError(), 1],
+    [new UnknownOutcomeError(), 1],
+  ])) {
+    const { client, requests } = connect([found("outdated"), rejected, found("current"), holds]);
+    const work = client.transact((txn) => txn.get("a").then(() => Promise.reject(error)));
+    await assert.rejects(finish(work), error);
+    assert.equal(requests.length, expected);
+  }
+});
+
+test("an endless scan is refused, and its pages are validated", async () => {
+  const { client, requests } = connect((request) => (request.method === "GET" ? page([], "x", "c") : holds)(request));
+  await assert.rejects(finish(client.transact((txn) => txn.scan("a/"))), { kind: "too-large" });
+  assert.equal(stepsOf(requests.at(-1), "if").length, 100);
 });
 
 test("concurrent reads check each other, and do not see later writes", async () => {
@@ -90,8 +119,6 @@ test("a delete within a transaction does not drop a condition", async () => {
   await assert.rejects(finish(work), TypeError);
   await client.transact((txn) => ["a"].forEach(txn.delete));
 });
-
-const holds = ok({ succeeded: true, results: [] });
 
 /** @type {import("./fake.js").Answer} */
 const commits = (request) => ok({ succeeded: true, results: stepsOf(request, "then").map(() => ({})) })(request);

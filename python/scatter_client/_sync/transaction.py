@@ -9,7 +9,14 @@ from itertools import chain
 from typing import NamedTuple, TypeVar
 
 from .._clock import backoff, now
-from .._errors import ConditionFailedError, ConflictError, RefusedError, ScatterError, StaleReadError
+from .._errors import (
+    ConditionFailedError,
+    ConflictError,
+    RefusedError,
+    StaleReadError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
 from .._fences import Conditions
 from .._merge import Buffered, Merge, Range, add_to, unwritten
 from .._rows import Data, Entry, query, to_base64, to_bytes, to_entry, to_keys, to_ttl
@@ -255,7 +262,7 @@ class Transaction:
 
 def _may_stem_from_reads(error: Exception) -> bool:
     """Values from different moments can cause an exception that no real state would cause, but not an outage."""
-    return isinstance(error, RefusedError | ConditionFailedError) or not isinstance(error, ScatterError)
+    return not isinstance(error, UnavailableError | UnknownOutcomeError)
 
 
 def transact(

@@ -9,7 +9,18 @@ from typing import Any
 import pytest
 
 from harness import TIMEOUT
-from scatter_client import AsyncClient, AsyncTransaction, Client, If, Op, RefusedError, Transaction, UnavailableError
+from scatter_client import (
+    AsyncClient,
+    AsyncTransaction,
+    Client,
+    ConflictError,
+    If,
+    Op,
+    RefusedError,
+    Transaction,
+    UnavailableError,
+    UnknownOutcomeError,
+)
 from scatter_client._replies import Reply
 from scatter_client._rows import Json
 
@@ -81,6 +92,21 @@ def test_an_exception_after_scans_is_validated_unless_there_was_one_page() -> No
     with pytest.raises(LookupError, match="0"):
         client.transact(work)
     assert len(requests) == 4
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [(RefusedError(403, "", ""), 4), (ConflictError(), 4), (UnavailableError(), 1), (UnknownOutcomeError(), 1)],
+)
+def test_every_error_of_the_client_is_validated_except_for_an_outage(error: Exception, expected: int) -> None:
+    def work(txn: Transaction) -> None:
+        txn.get("a")
+        raise error
+
+    client, requests = scripted(success(None), failure(0), success(None), success())
+    with pytest.raises(type(error)):
+        client.transact(work)
+    assert len(requests) == expected
 
 
 @pytest.mark.parametrize(
