@@ -40,8 +40,9 @@ import { ABSENT, afterWrite, toOperation, toState, withAdd } from "./writes.js";
  *   value at the commit. With `keepTtl`, a key that this run has read keeps its expiry, and `ttlMs` applies only if the
  *   key is absent.
  * @property {(key: Data) => void} delete Deletes a key at the commit.
- * @property {(key: Data, amount?: bigint | number) => void} add Adds to a counter at the commit. It reads nothing, so
- *   it causes no conflict unless this run also reads the key.
+ * @property {(key: Data, amount?: bigint | number, options?: {ttlMs?: number | undefined}) => void} add Adds to a
+ *   counter at the commit. It reads nothing, so it causes no conflict unless this run also reads the key. `ttlMs`
+ *   applies only if this add creates the key.
  */
 
 /**
@@ -81,6 +82,11 @@ export class Run {
   #observed = new Map();
   /** @type {Map<string, Write>} */
   #writes = new Map();
+  /**
+   * The TTL of each add that was its key's first write.
+   * @type {Map<string, number | undefined>}
+   */
+  #addTtls = new Map();
   /** @type {Guard[]} */
   #guards = [];
   /**
@@ -137,11 +143,7 @@ export class Run {
         if (typeof options === "object") throw new TypeError("pass the conditions of a transaction to `transact`");
         this.#write(toBase64(key), { ...ABSENT, options: {} });
       },
-      add: (key, amount = 1, /** @type {unknown} */ options = undefined) => {
-        if (options !== undefined) throw new TypeError("an add within `transact` takes no options");
-        const id = toBase64(key);
-        this.#write(id, withAdd(this.#writes.get(id), integer(amount, "an amount")));
-      },
+      add: (key, amount = 1, options = {}) => this.#add(toBytes(key), integer(amount, "an amount"), options),
     };
   }
 
@@ -151,7 +153,9 @@ export class Run {
    */
   async commit(when) {
     if (this.#writes.size + when.all.length === 0) return this.validate();
-    const operations = Array.from(this.#writes, ([id, write]) => toOperation(fromBase64(id), write));
+    const operations = [...this.#writes].map(([id, write]) =>
+      toOperation(fromBase64(id), write, this.#addTtls.get(id)),
+    );
     when.checkWrites(operations);
     const conditions = [...when.all, ...conditionsOf(this.#guards)];
     const { failed } = await commit(this.#transport, operations, conditions, this.#limits);
@@ -186,10 +190,36 @@ export class Run {
       if ((!stored && typeof write !== "object") || options.session) {
         throw new TypeError("`keepTtl` needs an earlier read of the key, and no session");
       }
-      const before = afterWrite(stored ?? ABSENT, write);
+      const before = this.#view(id, write);
       if (before.value) return this.#write(id, { ttlMs: before.ttlMs, value, options, keepsTtl: true });
     }
     this.#write(id, { ...toState(value, options.ttlMs ?? null), options });
+  }
+
+  /**
+   * @param {Bytes} key
+   * @param {bigint} amount
+   * @param {{ttlMs?: number | undefined}} options
+   */
+  #add(key, amount, options) {
+    // The operation is built at the commit, but invalid options must throw here.
+    Op.add(key, amount, options);
+    const [id, { ttlMs }] = [toBase64(key), options];
+    const write = this.#writes.get(id);
+    if (write === undefined) this.#addTtls.set(id, ttlMs);
+    const isDeleted = typeof write === "object" && !write.value;
+    this.#write(id, withAdd(isDeleted ? { ...toState(null, ttlMs ?? null), options: { ttlMs } } : write, amount));
+  }
+
+  /**
+   * Returns the state of a key after a write.
+   * @param {string} id
+   * @param {Write | undefined} write
+   */
+  #view(id, write) {
+    const stored = this.#observed.get(id);
+    if (stored?.value || write === undefined) return afterWrite(stored ?? ABSENT, write);
+    return afterWrite(toState(null, this.#addTtls.get(id) ?? null), write);
   }
 
   /**
@@ -224,7 +254,7 @@ export class Run {
     // A read must not see a write that the function makes while the read waits.
     const writes = ids.map((id) => this.#writes.get(id));
     await this.#enqueue(() => this.#observe(ids.filter((_, index) => typeof writes[index] !== "object")));
-    return ids.map((id, index) => afterWrite(this.#observed.get(id) ?? ABSENT, writes[index]));
+    return ids.map((id, index) => this.#view(id, writes[index]));
   }
 
   /**

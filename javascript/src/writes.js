@@ -60,9 +60,10 @@ export function withAdd(write, amount) {
 /**
  * @param {Bytes} key
  * @param {Write} write
+ * @param {number | undefined} addTtlMs The TTL of a key that an add creates.
  */
-export function toOperation(key, write) {
-  if (typeof write === "bigint") return Op.add(key, write);
+export function toOperation(key, write, addTtlMs) {
+  if (typeof write === "bigint") return Op.add(key, write, { ttlMs: addTtlMs });
   const ttlMs = write.keepsTtl ? write.ttlMs() : write.options.ttlMs;
   // Keys outlast their TTL by a moment, so frequent puts with a tiny TTL would keep a key for ever.
   return write.value && ttlMs !== 0 ? Op.put(key, write.value, { ...write.options, ttlMs }) : Op.delete(key);

@@ -64,10 +64,13 @@ export type Transaction = {
      */
     delete: (key: Data) => void;
     /**
-     * Adds to a counter at the commit. It reads nothing, so
-     * it causes no conflict unless this run also reads the key.
+     * Adds to a
+     * counter at the commit. It reads nothing, so it causes no conflict unless this run also reads the key. `ttlMs`
+     * applies only if this add creates the key.
      */
-    add: (key: Data, amount?: bigint | number) => void;
+    add: (key: Data, amount?: bigint | number, options?: {
+        ttlMs?: number | undefined;
+    }) => void;
 };
 /**
  * The condition that a read is still current, and the keys that this read returned.

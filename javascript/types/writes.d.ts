@@ -37,8 +37,9 @@ export function withAdd(write: Write | undefined, amount: bigint): Write;
 /**
  * @param {Bytes} key
  * @param {Write} write
+ * @param {number | undefined} addTtlMs The TTL of a key that an add creates.
  */
-export function toOperation(key: Bytes, write: Write): Op;
+export function toOperation(key: Bytes, write: Write, addTtlMs: number | undefined): Op;
 export namespace ABSENT {
     let value: Bytes | null;
     let ttlMs: () => number | null;

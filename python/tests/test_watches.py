@@ -154,3 +154,13 @@ def test_a_slow_lookup_is_shared_and_delays_no_timeout(
     assert [poll(watch) for watch in watches] == [None] * 3
     answer.set()
     assert [next(watch) for watch in watches] == [{}] * 3 and lookups == [True]
+
+
+def test_a_watch_selects_a_range(client: Client) -> None:
+    for name in "abc":
+        client.put(f"range/{name}", "")
+    keys: list[str] = []
+    with client.watch(start="range/b", end="range/c") as watch:
+        while (event := watch.next(timeout=TIMEOUT)) and event.kind != "live":
+            keys += [change.key for change in event.changes]
+    assert keys == ["range/b"]

@@ -222,3 +222,15 @@ test("a read of a key with an add shows the sum, and is validated", async () => 
     await assert.rejects(work, { name: "RefusedError", kind: "add-failed" });
   }
 });
+
+test("the TTL of an add applies only if that add creates the key", async () => {
+  const { client, requests } = connect([ok({ succeeded: true, results: [null] }), commits]);
+  const ttlMs = await client.transact((txn) => {
+    txn.put("b", "5");
+    txn.delete("c");
+    for (const ttlMs of [7000, 9000]) for (const key of "abc") txn.add(key, 1, { ttlMs });
+    assert.throws(() => txn.add("a", 1, /** @type {any} */ ({ when: [] })), TypeError);
+    return txn.ttlMs("a");
+  });
+  assert.deepEqual([ttlMs, ...stepsOf(requests[1], "then").map((step) => step.ttl_ms)], [7000, undefined, 7000, 7000]);
+});

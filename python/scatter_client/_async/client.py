@@ -205,6 +205,8 @@ class AsyncClient:
         self,
         prefix: Data | None = None,
         *,
+        start: Data | None = None,
+        end: Data | None = None,
         key: Data | None = None,
         segment: str | None = None,
         after: str = "",
@@ -217,7 +219,7 @@ class AsyncClient:
         `from_now` skips the current state. With `whole`, the events "live" and "whole" say that the changes so far
         contain only whole transactions. The watch resumes through any outage, and raises only permanent errors.
         """
-        keys = query(prefix=prefix, key=key, segment=segment, keys_only=keys_only, whole=whole)
+        keys = query(prefix=prefix, start=start, end=end, key=key, segment=segment, keys_only=keys_only, whole=whole)
         return AsyncWatch(self._transport, keys, after, lambda event: event, "now" if from_now else "state")
 
     def mirror(self, prefix: str) -> AsyncWatch[MirrorState]:

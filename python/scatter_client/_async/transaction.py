@@ -75,6 +75,8 @@ class AsyncTransaction:
         self._writes: dict[bytes, Op | None] = {}
         # The amounts for keys without a put or delete. `_states` does not include them.
         self._adds: dict[bytes, int] = {}
+        # The TTL of each add that was its key's first write.
+        self._add_ttls: dict[bytes, float | None] = {}
         self._reads, self._is_consistent = 0, True
         self._reading = runtime.new_mutex()
         self._has_ended = self._has_conflict = False
@@ -162,14 +164,18 @@ class AsyncTransaction:
         """Deletes a key at the commit."""
         self._write(to_bytes(key), _State(None, None, now()), Op.delete(key))
 
-    def add(self, key: Data, amount: int = 1) -> None:
-        """Adds to a counter at the commit. This causes no conflict, unless the run also reads the key."""
+    def add(self, key: Data, amount: int = 1, *, ttl: float | None = None) -> None:
+        """Adds to a counter at the commit. This causes no conflict, unless the run also reads the key.
+
+        `ttl` applies only if this add creates the key.
+        """
         self._check_open()
         key, amount = to_bytes(key), operator.index(amount)
         if key not in self._writes:
+            self._add_ttls.setdefault(key, ttl)
             self._adds[key] = int(add_to(b"%d" % self._adds.get(key, 0), amount))
         elif (state := self._states[key]).value is None:
-            self.put(key, add_to(None, amount))
+            self.put(key, add_to(None, amount), ttl=ttl)
         else:
             value, put = add_to(state.value, amount), self._writes[key]
             self._write(key, state._replace(value=value), put and Op(put._json | {"value_base64": to_base64(value)}))
@@ -210,7 +216,11 @@ class AsyncTransaction:
         return [(to_entry(row) if row else None, to_ttl(row)) for row in rows]
 
     def _with_add(self, key: bytes, state: _State) -> _State:
-        return state._replace(value=add_to(state.value, self._adds[key])) if key in self._adds else state
+        if key not in self._adds:
+            return state
+        if state.value is None:
+            state = _State(None, self._add_ttls[key], now())
+        return state._replace(value=add_to(state.value, self._adds[key]))
 
     def _buffered(self, key: bytes) -> Buffered:
         if key in self._adds:
@@ -250,7 +260,7 @@ class AsyncTransaction:
 
     def _operations(self) -> list[Op]:
         writes = [operation or self._states[key].rewrite(key) for key, operation in self._writes.items()]
-        return writes + [Op.add(key, amount) for key, amount in self._adds.items()]
+        return writes + [Op.add(key, amount, ttl=self._add_ttls[key]) for key, amount in self._adds.items()]
 
     def _check_open(self) -> None:
         if self._has_ended:

@@ -69,6 +69,21 @@ def test_adds_combine_fold_and_read_only_on_demand() -> None:
     assert requests[1]["if"] == [If.version("p/read", 1)._json]
 
 
+def test_the_ttl_of_an_add_applies_only_if_that_add_creates_the_key() -> None:
+    def work(txn: Transaction) -> float | None:
+        txn.put("b", "5")
+        txn.delete("c")
+        for ttl in (7000, 9000):
+            for key in "abc":
+                txn.add(key, ttl=ttl)
+        return txn.ttl("a")
+
+    client, requests = scripted(success(None), success())
+    assert 0 < (client.transact(work) or 0) <= 7000
+    expected = Op.put("b", "7"), Op.put("c", "2", ttl=7000), Op.add("a", 2, ttl=7000)
+    assert requests[1]["then"] == [op._json for op in expected]
+
+
 def test_a_scan_fetches_what_it_needs_and_validates_each_page() -> None:
     def work(txn: Transaction) -> list[bytes]:
         txn.delete("p/a")
