@@ -30,7 +30,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use folders::Listing;
-pub use folders::{folder_of, skip_folder};
 pub(crate) use format::Format;
 pub(crate) use json::{BASE64, ROW_OVERHEAD_BYTES, Writer};
 pub(crate) use protobuf::SCHEMA;

@@ -4,7 +4,7 @@
 
 use scatter_client::session::{Election, Lock, Session};
 use scatter_client::txn::{self, Entry, If, TxnError, TxnHandle};
-use scatter_client::watch::{Cursor, Event};
+use scatter_client::watch::{Cursor, Event, Start};
 use scatter_client::{Client, ClientConfig, Key, Outcome, Reason, Rows, Scan};
 use std::path::Path;
 use std::time::Duration;
@@ -23,6 +23,8 @@ fn names(_: (Lock, Election), reason: &Reason, outcome: &Outcome, error: &TxnErr
     let _ = (Client::get_with_attributes, Client::snapshot, Client::snapshot_when, Client::session, Client::usage);
     let _ = (Client::watch, Client::condemn, Client::recover_beside, Client::survey, Cursor::encode_in_full);
     let _ = (Client::scan_snapshot, TxnHandle::scan, TxnHandle::scan_keys, If::empty, If::unchanged);
+    let _ = (Client::page, Client::folder_page, Scan::listing_from, Scan::reversed, Scan::cursor, Scan::resume);
+    let _ = (Client::delete_range, TxnHandle::add, TxnHandle::add_with_ttl, TxnHandle::put_with, Start::Now);
     let _ = (Event::attributes, Rows::with_attributes, Reason::forbidden);
     let _ = (txn::Put::bind, txn::Put::retain_session, Session::with_on_end);
     let _ = |put, key, session| (txn::Put::meta(put, "a"), If::meta(key, "a"), Session::with_meta(session, "a"));

@@ -7,11 +7,10 @@ use crate::reads::Rendered;
 use crate::reply::{self, Answer, Row};
 use crate::routes::Call;
 use http::StatusCode;
-use scatter_api::adapter::{folder_of, skip_folder};
 use scatter_api::{Consistency, RangeRequest, ScanReply, ScanRequest};
 use scatter_auth::{Authorized, Permission};
 use scatter_protocol::ring::Key;
-use scatter_protocol::scan::{Rows, Scan};
+use scatter_protocol::scan::{Rows, Scan, folder_of, skip_folder};
 use scatter_protocol::types::Version;
 use scatter_service::{Kind, Problem};
 

@@ -5,8 +5,10 @@
 //! valid across splits and merges. The pages cover the original span without gaps or overlaps, so no key is skipped or
 //! returned twice.
 
+mod folders;
 mod rows;
 
+pub use folders::{ListingBuilder, folder_of, skip_folder};
 pub use rows::{Row, Rows, RowsBuilder};
 
 use crate::codec::{Decode, DecodeError, Encode};
@@ -46,6 +48,9 @@ pub enum ScanError {
     /// The end is before the start.
     #[error("`start` must come before `end`, even in a reverse scan")]
     Order,
+    /// The start of a listing is not below its prefix.
+    #[error("with `delimiter`, `start` must begin with `prefix`")]
+    Start,
     /// The cursor is corrupt or belongs to another scan.
     #[error("the `cursor` is corrupt, or belongs to another `prefix`, `start`, `end` or `reverse`")]
     Cursor,

@@ -2,7 +2,6 @@
 
 pub use crate::metrics::RequestKind;
 pub use crate::request::{decode, malformed};
-pub use crate::scan::{folder_of, skip_folder};
 pub use crate::sessions::{audit_session_delete, session_note};
 pub use crate::writes::{Effect, Purpose, WriteAudit};
 

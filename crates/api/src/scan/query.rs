@@ -1,12 +1,10 @@
 //! Parses and validates the query string of a scan.
 
-use super::{folder_of, skip_folder};
 use crate::backend::Consistency;
 use crate::request::{self, flag, malformed, parse_limit};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use scatter_protocol::ring::Key;
 use scatter_protocol::scan::{Scan, ScanError};
 use scatter_protocol::txn::Span;
 use scatter_service::Problem;
@@ -77,7 +75,9 @@ impl ScanQuery {
             Some(_) => return Err(malformed("the only `delimiter` is a slash")),
         };
         let whole = match start {
-            Some(start) if folder_depth.is_some() => listing_from(prefix.unwrap_or_default(), start)?,
+            Some(start) if folder_depth.is_some() => {
+                Scan::listing_from(prefix.unwrap_or_default(), start).map_err(rejected)?
+            }
             start => range_of(prefix, start, end)?,
         };
         let whole = if reverse { whole.reversed() } else { whole };
@@ -132,17 +132,6 @@ pub(crate) fn range_of(prefix: Option<Bytes>, start: Option<Bytes>, end: Option<
         (prefix, false) => Scan::prefix(prefix.unwrap_or_default()),
     };
     scan.map_err(rejected)
-}
-
-/// Returns the scan of the keys and folders below `prefix` whose names are not before `start`.
-fn listing_from(prefix: Bytes, start: Bytes) -> Result<Scan, Problem> {
-    if !start.starts_with(&prefix) {
-        return Err(malformed("with `delimiter`, `start` must begin with `prefix`"));
-    }
-    let (depth, start) = (prefix.len(), Key::new(start).map_err(|_| rejected(ScanError::TooLong))?);
-    let scan = Scan::prefix(prefix).map_err(rejected)?.cut_at(start.position());
-    let enclosing = folder_of(start.bytes(), depth, b"/").filter(|folder| folder.len() < start.bytes().len());
-    Ok(enclosing.and_then(|folder| skip_folder(scan.clone(), folder)).unwrap_or(scan))
 }
 
 fn rejected(error: ScanError) -> Problem {

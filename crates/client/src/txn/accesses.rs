@@ -91,10 +91,10 @@ impl Accesses {
         self.writes.insert(key, action);
     }
 
-    /// Combines an add with the run's earlier write of the key.
-    pub(super) fn add(&mut self, key: &Key, by: i64) -> Result<(), TxnError> {
+    /// Combines an add with the run's earlier write of the key. `ttl_ms` applies only if the add creates the key.
+    pub(super) fn add(&mut self, key: &Key, by: i64, ttl_ms: Option<u64>) -> Result<(), TxnError> {
         let action = match self.writes.get(key) {
-            None => Action::Add { by, ttl_ms: None },
+            None => Action::Add { by, ttl_ms },
             Some(Action::Add { by: earlier, ttl_ms }) => {
                 let by = earlier.checked_add(by).ok_or_else(|| self.failed_add(key, OpErrorKind::Overflow))?;
                 Action::Add { by, ttl_ms: *ttl_ms }
@@ -102,7 +102,10 @@ impl Accesses {
             Some(Action::Put { value, ttl_ms }) => {
                 Action::Put { value: self.sum(key, Some(value), by)?, ttl_ms: *ttl_ms }
             }
-            Some(_) => Action::Put { value: self.sum(key, None, by)?, ttl_ms: None },
+            Some(Action::ExtendedPut { value, meta, lifetime }) => {
+                Action::ExtendedPut { value: self.sum(key, Some(value), by)?, meta: meta.clone(), lifetime: *lifetime }
+            }
+            Some(_) => Action::Put { value: self.sum(key, None, by)?, ttl_ms },
         };
         self.write(key.clone(), action);
         Ok(())
@@ -190,8 +193,8 @@ mod tests {
                 run.write(key("d/a"), Action::Delete);
                 run.write(key("d/b"), put("new", None));
                 run.write(key("d0"), put("outside", None));
-                run.add(&key("d/c"), 5).unwrap();
-                run.add(&key("d/d"), -1).unwrap();
+                run.add(&key("d/c"), 5, None).unwrap();
+                run.add(&key("d/d"), -1, None).unwrap();
                 let rows = run.note_page(&scan, &page(&stored, keys_only), limit, keys_only).unwrap();
                 assert_eq!(rows.len(), expected.len());
                 for ((found, value), (name, text)) in rows.iter().zip(&expected) {
@@ -209,11 +212,25 @@ mod tests {
         run.write(b.clone(), put("40", Some(7)));
         run.write(c.clone(), Action::Delete);
         run.write(d.clone(), put("text", None));
-        [&a, &a, &b, &c].into_iter().for_each(|key| run.add(key, 2).unwrap());
-        assert_eq!(run.add(&d, 1), Err(run.failed_add(&d, OpErrorKind::NotANumber)));
-        assert_eq!(run.add(&a, i64::MAX), Err(run.failed_add(&a, OpErrorKind::Overflow)));
+        [&a, &a, &b, &c].into_iter().for_each(|key| run.add(key, 2, None).unwrap());
+        assert_eq!(run.add(&d, 1, None), Err(run.failed_add(&d, OpErrorKind::NotANumber)));
+        assert_eq!(run.add(&a, i64::MAX, None), Err(run.failed_add(&a, OpErrorKind::Overflow)));
         assert!(run.needs_read(&a) && !run.needs_read(&b));
         let then = [Op::add(&a, 4), Op(b, put("42", Some(7))), Op::put(&c, "2"), Op::put(&d, "text")];
+        assert_eq!(run.into_txn(true), Some((Txn::new().then(then), Vec::new())));
+    }
+
+    #[test]
+    fn ttl_of_an_add_applies_only_if_it_creates_the_key() {
+        let (mut run, [a, b, c, d, e]) = (Accesses::default(), ["a", "b", "c", "d", "e"].map(key));
+        let with_meta = |value: &'static str| Op::from(crate::txn::Put::new(&e, value).meta("m"));
+        run.add(&b, 1, None).unwrap();
+        run.write(c.clone(), Action::Delete);
+        run.write(d.clone(), put("40", None));
+        run.write(e.clone(), with_meta("40").1);
+        [&a, &b, &c, &d, &e].into_iter().for_each(|key| run.add(key, 2, Some(7)).unwrap());
+        let created = Op(a, Action::Add { by: 2, ttl_ms: Some(7) });
+        let then = [created, Op::add(&b, 3), Op(c, put("2", Some(7))), Op::put(&d, "42"), with_meta("42")];
         assert_eq!(run.into_txn(true), Some((Txn::new().then(then), Vec::new())));
     }
 
@@ -221,7 +238,7 @@ mod tests {
     fn page_that_makes_a_sum_impossible_is_validated() {
         let (mut run, counter) = (Accesses::default(), key("d/n"));
         run.note_read(&key("mode"), None).unwrap();
-        run.add(&counter, i64::MAX).unwrap();
+        run.add(&counter, i64::MAX, None).unwrap();
         let rows = run.note_page(&Scan::prefix("d/").unwrap(), &page(&["d/n"], false), 9, false);
         assert_eq!(rows, Err(run.failed_add(&counter, OpErrorKind::Overflow)));
         assert_eq!(run.into_txn(false).map(|(_, conditions)| conditions.len()), Some(2));

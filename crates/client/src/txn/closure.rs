@@ -2,11 +2,11 @@
 
 use super::accesses::Accesses;
 use super::turns::Turn;
-use super::{InvalidTransaction, Op, TxnError};
+use super::{InvalidTransaction, Op, Put, TxnError};
 use crate::client::Client;
 use crate::error::{ReadError, Reason};
 use crate::limits::backoff;
-use crate::requests::ReadOptions;
+use crate::requests::{ReadOptions, ttl_ms};
 use crate::scan::ScanOptions;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -55,7 +55,12 @@ impl TxnHandle {
     /// Adds to a counter at commit, like [`Op::add`]. This conflicts with nothing, unless the run also reads the key.
     /// Fails only if the run's own writes make the sum impossible.
     pub fn add(&self, key: &Key, by: i64) -> Result<(), TxnError> {
-        self.accesses.lock().add(key, by)
+        self.accesses.lock().add(key, by, None)
+    }
+
+    /// Like [`Self::add`], but if this add creates the key, it expires after `ttl`.
+    pub fn add_with_ttl(&self, key: &Key, by: i64, ttl: Duration) -> Result<(), TxnError> {
+        self.accesses.lock().add(key, by, Some(ttl_ms(ttl)))
     }
 
     /// Sets a key at commit. The last write of a key wins.
@@ -66,6 +71,11 @@ impl TxnHandle {
     /// Like [`Self::put`], but the value expires after `ttl`.
     pub fn put_with_ttl(&self, key: &Key, value: impl Into<Bytes>, ttl: Duration) {
         self.write(Op::put_with_ttl(key, value, ttl));
+    }
+
+    /// Like [`Self::put`], with metadata or a session.
+    pub fn put_with(&self, put: Put) {
+        self.write(put.into());
     }
 
     /// Deletes a key at commit.

@@ -36,6 +36,7 @@ mod calls;
 mod closure;
 mod error;
 mod put;
+mod range_delete;
 mod read_budget;
 mod reply;
 mod run;

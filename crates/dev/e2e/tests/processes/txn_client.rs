@@ -2,7 +2,7 @@
 
 use crate::scans::{expect_exit, scatterctl, split_at};
 use scatter_client::txn::{If, Op, OpErrorKind, OpReply, Txn, TxnError, TxnHandle};
-use scatter_client::{Client, ClientConfig, Key};
+use scatter_client::{Client, ClientConfig, Key, Scan, ScanOptions};
 use scatter_e2e::cluster::{Cluster, NO_POLICIES};
 use scatter_e2e::http::Request;
 use scatter_e2e::operator::Operator;
@@ -149,4 +149,34 @@ fn commands_add_transact_import_and_delete() {
     assert!(versions.len() <= 4, "the keys of a batch share one version: {versions:?}");
     assert_eq!(run("delete --prefix k/ --yes", 0), "deleted 400 keys\n");
     assert_eq!(json("scan k/ -o json"), json!({ "keys": [] }));
+}
+
+#[tokio::test]
+async fn folders_are_listed_in_pages_and_deleted() {
+    let cluster = three_groups();
+    let (client, folder) = (connect(&cluster).await, Scan::prefix("d/").expect("a prefix"));
+    let names = (0..1_100).map(|nth| format!("d/b/{nth}")).chain(["d/a", "d/c", "d/e/f/g", "d0"].map(String::from));
+    let puts = Vec::from_iter(names.map(|name| Op::put(&Key::new(name).expect("a key"), "v")));
+    for chunk in puts.chunks(500) {
+        client.commit(Txn::new().then(chunk.iter().cloned())).await.expect("committed");
+    }
+    let list = async |scan: Scan, limit: u32| {
+        let (mut names, mut rest) = (Vec::new(), Some(scan.clone()));
+        while let Some(next) = rest {
+            let options = ScanOptions { limit, ..ScanOptions::default() };
+            let page = client.folder_page(b"d/", &next, options).await.expect("a page");
+            assert!(page.rows.len() + page.folders.len() <= limit as usize);
+            names.extend(page.rows.iter().map(|row| row.key.escape_ascii().to_string()));
+            names.extend(page.folders.iter().map(|name| name.escape_ascii().to_string()));
+            rest = page.rest.map(|rest| scan.resume(&scan.cursor(&rest)).expect("a cursor"));
+        }
+        names.join(" ")
+    };
+    assert_eq!(list(folder.clone(), 100).await, "d/a d/c d/b/ d/e/");
+    assert_eq!(list(folder.clone().reversed(), 1).await, "d/e/ d/c d/b/ d/a");
+    assert_eq!(list(Scan::listing_from("d/".into(), "d/b/5".into()).expect("a start"), 1).await, "d/c d/e/");
+
+    assert!(client.delete_range(&Scan::prefix("d").expect("a prefix")).await.is_err());
+    assert_eq!(client.delete_range(&folder).await, Ok(1_103));
+    assert_eq!(client.delete_range(&folder).await, Ok(0));
 }
