@@ -11,7 +11,7 @@ const LONG_TIMEOUT: [(&str, &str); 1] = [("api.default_timeout_ms", "20000")];
 
 /// Sends a request that needs the newest feature level.
 fn take_paged_snapshot(cluster: &Cluster) -> Reply {
-    Request::new("POST", "/v1/cuts?prefix=a/&hold=2s").call(cluster.nodes[0].http).expect("a reply")
+    Request::new("POST", "/v1/cuts?prefix=a/&hold=1s").call(cluster.nodes[0].http).expect("a reply")
 }
 
 #[test]
